@@ -26,12 +26,12 @@ help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 demo: ## a demonstration; flags in DEMOFLAGS, another etcd in ENDPOINTS
-	go run ./internal/demo $(DEMOFLAGS)
+	go run ./internal/tools/demo $(DEMOFLAGS)
 
 # Most tests wait, so several packages run at a time, beginning with those that take longest. The tests that build
 # programs run after them, because they would keep servers and sessions from the processors for seconds.
-BUILDING := ./internal/module ./internal/mutants ./internal/readme ./internal/released
-LONGEST := . ./internal/compat ./internal/demo ./internal/etcdtest ./internal/virtual
+BUILDING := ./internal/tests/install ./internal/tools/mutants ./internal/tests/docs ./internal/tests/released
+LONGEST := . ./internal/tests/compat ./internal/tools/demo ./internal/etcdtest ./internal/etcdtest/virtual
 TEST := go test -vet=off -ldflags=-w -shuffle=on -timeout=20m
 test: ## all tests
 	$(TEST) -p 5 $(LONGEST) $$(go list ./... | grep -vE '/($(subst $() ,|,$(BUILDING:./%=%)))$$')
@@ -41,7 +41,7 @@ race: # the tests of the package with the race detector
 	$(GOTEST) $(ENGINE)
 
 readme: ## compiles and runs the programs of all pages
-	go test -count=1 ./internal/readme
+	go test -count=1 ./internal/tests/docs
 
 check: test checks ## everything that has to hold before a merge
 
@@ -66,7 +66,7 @@ lint: ## formatting, imports, vet, revive, staticcheck, tidiness, and whether th
 	$(TOOL) staticcheck -checks=all ./...
 	go fix -diff ./...
 	go mod tidy -diff
-	go run ./internal/mutants -check
+	go run ./internal/tools/mutants -check
 
 api: | .build ## the exported API against upstream's: only what testdata/api.except lists may differ
 	$(TOOL) apidiff $(CLIENT)/concurrency . >.build/api.txt
@@ -78,7 +78,7 @@ api: | .build ## the exported API against upstream's: only what testdata/api.exc
 modules: # the tests of the modules in folders of this one
 	cd adapters && $(GOTEST) ./...
 	cd examples && $(GOTEST) ./...
-	cd internal/interop/gocron && $(GOTEST) .
+	cd internal/tests/interop/gocron && $(GOTEST) .
 
 FUZZTIME ?= 5s
 fuzz: ## every fuzz target for FUZZTIME
@@ -90,9 +90,9 @@ fuzz: ## every fuzz target for FUZZTIME
 interop: ## the demonstration, etcdctl and the wire format with the etcd on PATH
 	@for program in etcd etcdctl; do command -v $$program >/dev/null || { \
 		echo "interop needs $$program on PATH (Debian: etcd-server, etcd-client)"; exit 1; }; done
-	ETCD_BINARY=$$(command -v etcd) go run ./internal/demo $(DEMOFLAGS)
-	ETCD_BINARY=$$(command -v etcd) go test -run '^TestWire|^TestContract$$/^others$$' ./internal/compat
-	ETCD_BINARY=$$(command -v etcd) go test ./internal/interop
+	ETCD_BINARY=$$(command -v etcd) go run ./internal/tools/demo $(DEMOFLAGS)
+	ETCD_BINARY=$$(command -v etcd) go test -run '^TestWire|^TestContract$$/^others$$' ./internal/tests/compat
+	ETCD_BINARY=$$(command -v etcd) go test ./internal/tests/interop
 
 # Releases of etcd that are tested beside those of go.mod and of Debian. Each is built in a module of its own, so that
 # it gets the dependencies that it was released with.
@@ -102,7 +102,7 @@ versions: $(ETCDS:%=version-%) ## interop and the contract with other releases o
 
 $(ETCDS:%=version-%): version-%: $(ETCD)/%/etcd
 	PATH="$(CURDIR)/$(<D):$$PATH" $(MAKE) --no-print-directory interop
-	ETCD_BINARY=$(CURDIR)/$< go test . ./internal/compat
+	ETCD_BINARY=$(CURDIR)/$< go test . ./internal/tests/compat
 
 $(ETCDS:%=$(ETCD)/%/etcd): $(ETCD)/%/etcd:
 	rm -rf $(@D) && mkdir -p $(@D)
@@ -117,8 +117,8 @@ ETCD_TESTS := go.etcd.io/etcd/tests/v3/integration
 # The one of etcd's tests that ends differently, because this package returns the reason of a lost session.
 DIFFERENT := TestElectionWithAuthEnabled
 etcd-tests: | .build ## etcd's own tests and services with this package in the place of upstream's
-	go run ./internal/interop/swap -out $(SWAP) -tests
-	$(GOTEST) -modfile=$(SWAP)/go.mod -mod=mod ./internal/interop/services -args -swapped
+	go run ./internal/tools/swap -out $(SWAP) -tests
+	$(GOTEST) -modfile=$(SWAP)/go.mod -mod=mod ./internal/tests/interop/services -args -swapped
 	$(ETCD_TEST) -run 'Election|STM|V3Lock' -skip '^$(DIFFERENT)$$' $(ETCD_TESTS)
 	$(ETCD_TEST) $(ETCD_TESTS)/clientv3/concurrency $(ETCD_TESTS)/clientv3/experimental/recipes
 	$(ETCD_TEST) -run 'Leasing|LeaseDeleteRange|LeaseFailureOverlap' $(ETCD_TESTS)/clientv3/lease
@@ -127,12 +127,12 @@ etcd-tests: | .build ## etcd's own tests and services with this package in the p
 
 compat: export TRIALS := $(TRIALS)
 compat: ## how this package and upstream's behave, case by case; TRIALS=240 for the long run
-	$(GOTEST) -count=1 -v -timeout=60m -run '^TestContract$$' ./internal/compat | \
+	$(GOTEST) -count=1 -v -timeout=60m -run '^TestContract$$' ./internal/tests/compat | \
 		awk '/^\|/ || /--- FAIL|_test\.go:|^panic|^ok|^FAIL/'
 
 HOURS ?= 1
 virtual: | .build ## random work under faults in virtual time; HOURS=100 SEED= WORLD= UPSTREAM=1
-	@go test -c -o .build/worlds.test ./internal/virtual/worlds
+	@go test -c -o .build/worlds.test ./internal/tests/robustness/sim
 	@.build/worlds.test play -evidence .build/virtual -hours '$(HOURS)' -seed '$(SEED)' -upstream '$(UPSTREAM)' -world '$(WORLD)'
 
 # The seeds are always the same, so that what check finds comes from the change.
@@ -141,16 +141,16 @@ virtual-quick:
 
 DURATION ?= 60s
 chaos: | .build ## the same on clusters of three members in real time; DURATION=1h SEED= UPSTREAM=1
-	go run -race ./internal/chaos -evidence .build/chaos -duration $(DURATION) $(if $(SEED),-seed $(SEED)) $(if $(UPSTREAM),-upstream)
+	go run -race ./internal/tests/robustness/chaos -evidence .build/chaos -duration $(DURATION) $(if $(SEED),-seed $(SEED)) $(if $(UPSTREAM),-upstream)
 
 # An even seed, because members are only stopped in rounds without expiring tokens.
 chaos-quick: | .build
-	go run -race ./internal/chaos -evidence .build/chaos -duration 20s -slack 20s -seed 2
+	go run -race ./internal/tests/robustness/chaos -evidence .build/chaos -duration 20s -slack 20s -seed 2
 
 mutants: ## takes one rule of the package out after another, and runs the tests that must fail; ONLY=regexp
-	go run ./internal/mutants $(if $(ONLY),-only '$(ONLY)')
+	go run ./internal/tools/mutants $(if $(ONLY),-only '$(ONLY)')
 
-BENCH := go run ./internal/bench
+BENCH := go run ./internal/tools/bench
 PAGE := docs/performance.md
 bench: ## measures this package and upstream's, and updates docs/performance.md; flags in BENCHFLAGS
 	$(BENCH) -rtt 0,5ms $(BENCHFLAGS) -update $(PAGE)
@@ -160,11 +160,11 @@ bench-quick:
 	$(BENCH) -quick
 
 peers: | .build ## measures locks in ZooKeeper and Redis, too; needs Debian's zookeeper and redis-server; PEERSFLAGS
-	@go build -C internal/peers -o $(CURDIR)/.build/peers .
+	@go build -C internal/tools/peers -o $(CURDIR)/.build/peers .
 	.build/peers $(PEERSFLAGS) -update $(PAGE)
 
 module: ## writes the tag VERSION= into the folder TO=, which then works as a module proxy
-	@go run -C internal/module/proxy . -repository '$(CURDIR)' -version '$(VERSION)' -to '$(if $(TO),$(abspath $(TO)))'
+	@go run -C internal/tools/modproxy . -repository '$(CURDIR)' -version '$(VERSION)' -to '$(if $(TO),$(abspath $(TO)))'
 
 lines: ## who owns and who waits for the locks NAME='a b' of the etcd at ENDPOINTS; FOLLOW=1
 	@go run ./cmd/etcdlocks $(if $(ENDPOINTS),-endpoints $(ENDPOINTS)) $(if $(FOLLOW),-f) $(NAME)

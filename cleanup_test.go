@@ -16,8 +16,8 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
-	"example.com/etcd/concurrency/internal/fault"
-	"example.com/etcd/concurrency/internal/virtual"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 // The key is gone when the call returns, while a server answers: not only later.

@@ -24,8 +24,8 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
-	"example.com/etcd/concurrency/internal/fault"
-	"example.com/etcd/concurrency/internal/virtual"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 func TestMain(m *testing.M) {
@@ -36,7 +36,7 @@ func TestMain(m *testing.M) {
 	if parallel := flag.Lookup("test.parallel"); !fuzzing && parallel.Value.String() == parallel.DefValue {
 		parallel.Value.Set("12")
 	}
-	// The examples need a server at localhost:2379. internal/readme starts one and runs them.
+	// The examples need a server at localhost:2379. internal/tests/docs starts one and runs them.
 	skip := flag.Lookup("test.skip").Value
 	skip.Set(strings.TrimPrefix(skip.String()+"|^Example", "|"))
 	goleak.VerifyTestMain(suite{m}, etcdtest.IgnoreServer()...)

@@ -17,7 +17,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
-	"example.com/etcd/concurrency/internal/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
 )
 
 // rule is a RunLeader that runs beside the test. Its work sends its context to began, and returns what result

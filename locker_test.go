@@ -12,7 +12,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
-	"example.com/etcd/concurrency/internal/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
 )
 
 // panicOf is the error that call panics with.

@@ -20,8 +20,8 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
-	"example.com/etcd/concurrency/internal/fault"
-	"example.com/etcd/concurrency/internal/virtual"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 // The name of a lock may be where another lock has its readers or its permits. Its keys count

@@ -29,8 +29,8 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
-	"example.com/etcd/concurrency/internal/fault"
-	"example.com/etcd/concurrency/internal/virtual"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 // grantedTTL is the TTL in seconds with which the lease was granted.

@@ -28,7 +28,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
-	"example.com/etcd/concurrency/internal/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
 )
 
 func TestNewSTMRunsOnTheCallersGoroutine(t *testing.T) {

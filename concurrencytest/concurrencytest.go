@@ -33,7 +33,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"example.com/etcd/concurrency/internal/virtual"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 // Run starts an etcd server in virtual time and calls f with it. When f has returned it closes all clients and

@@ -22,7 +22,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 
-	"example.com/etcd/concurrency/internal/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
 )
 
 // errNotEmbedded is returned by what only servers inside the process can do.

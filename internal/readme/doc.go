@@ -1,2 +1,0 @@
-// Package readme has the tests of the pages and of the examples: every program works when it is pasted.
-package readme

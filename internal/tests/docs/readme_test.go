@@ -1,0 +1,99 @@
+package docs
+
+import (
+	"bytes"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
+
+	"example.com/etcd/concurrency/internal/etcdtest"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m, etcdtest.IgnoreServer()...) }
+
+const (
+	root   = "../../.."
+	module = "example.com/etcd/concurrency"
+	// address is where the programs of the pages look for etcd.
+	address = "localhost:2379"
+)
+
+// program matches a program of a page, and the output that the page shows.
+var program = regexp.MustCompile("(?ms)^```go\n(.*?)^```\n(?:\nIt prints\n\n((?:    .*?\n)+))?")
+
+// TestPrograms pastes each program of README.md and docs/ into a new module. A program has to end by itself, without an
+// error, and print what the page shows. A program that is a test has to pass.
+func TestPrograms(t *testing.T) {
+	pages, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
+	require.NoError(t, err)
+	for _, page := range append(pages, filepath.Join(root, "README.md")) {
+		text, err := os.ReadFile(page)
+		require.NoError(t, err)
+		all := program.FindAllSubmatch(text, -1)
+		require.Len(t, all, bytes.Count(text, []byte("```go\n")), "%s has a block that this test does not understand", page)
+		for _, match := range all {
+			t.Run(filepath.Base(page), func(t *testing.T) {
+				t.Parallel()
+				prints := regexp.MustCompile(`(?m)^    `).ReplaceAllString(string(match[2]), "")
+				try(t, string(match[1]), prints)
+			})
+		}
+	}
+}
+
+// try runs a program, or a test, in a module of its own.
+func try(t *testing.T, text, prints string) {
+	if strings.Contains(text, "func Test") {
+		run(t, newModule(t, "main_test.go", text), "go", "test", "-mod=mod", ".")
+		return
+	}
+	require.NotEmpty(t, prints, "the page does not say what this prints:\n%s", text)
+	dir := newModule(t, "main.go", text)
+	run(t, dir, "go", "vet", "-mod=mod", ".")
+	run(t, dir, "go", "build", "-mod=mod", "-o", "try.exe", ".")
+	require.Equal(t, prints, run(t, dir, filepath.Join(dir, "try.exe")), "the output of\n%s", text)
+}
+
+// newModule returns the folder of a new module with one file. It finds this module in the checkout. If the file
+// has the address of an etcd, it gets that of a new one, without any keys.
+func newModule(t *testing.T, name, text string) (dir string) {
+	checkout, err := filepath.Abs(root)
+	require.NoError(t, err)
+	dir = t.TempDir()
+	if strings.Contains(text, address) {
+		server := etcdtest.New(t)
+		text = strings.ReplaceAll(text, address, strings.TrimPrefix(server.Endpoint(0), "http://"))
+	}
+	require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+
+	run(t, dir, "go", "mod", "init", "try")
+	var sums []byte // of everything that the program may need, so that nothing is downloaded
+	for _, m := range []string{"", "/adapters"} {
+		if m != "" && !strings.Contains(text, module+m) {
+			continue
+		}
+		run(t, dir, "go", "mod", "edit", "-require", module+m+"@v0.0.0", "-replace", module+m+"="+checkout+m)
+		sum, err := os.ReadFile(filepath.Join(root, m, "go.sum"))
+		require.NoError(t, err)
+		sums = append(sums, sum...)
+	}
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "go.sum"), sums, 0o600))
+	return dir
+}
+
+// run runs a command in a folder and returns its output.
+func run(t *testing.T, dir, name string, args ...string) string {
+	t.Helper()
+	var out, errs bytes.Buffer
+	cmd := exec.CommandContext(t.Context(), name, args...)
+	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, &out, &errs
+	err := cmd.Run()
+	require.NoError(t, err, "%s %v\n%s%s", name, args, errs.String(), out.String())
+	return out.String()
+}

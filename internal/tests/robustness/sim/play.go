@@ -1,0 +1,191 @@
+package sim
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/lease"
+	"go.etcd.io/etcd/server/v3/storage/mvcc"
+
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+	"example.com/etcd/concurrency/internal/tests/library"
+	"example.com/etcd/concurrency/internal/tests/robustness/history"
+	"example.com/etcd/concurrency/internal/tests/robustness/workload"
+)
+
+// world is a bubble of virtual time as the host of a workload.
+type world struct {
+	*virtual.Bubble
+	plan     Plan
+	run      *workload.Run
+	networks map[string]*virtual.Network
+	trace    trace
+
+	changes mvcc.WatchStream // nil while the server is down
+	audited chan struct{}    // closed when all changes were audited
+}
+
+// Play plays the world of a seed. If it finds violations, it leaves the evidence in a folder, unless that is "".
+func Play(t *testing.T, seed uint64, o Options, evidence string) *workload.Report {
+	w := &world{plan: NewPlan(seed, o), networks: map[string]*virtual.Network{}, trace: newTrace()}
+	t.Log(w.plan)
+	bounds := virtual.Options{Seed: seed, Trace: w.trace.add, RealTime: 20 * time.Minute, Coincide: w.plan.Step > 0}
+	if w.plan.Dense { // a virtual second of it can take a minute of a busy machine
+		bounds.Still = bounds.RealTime
+	}
+	faults := map[string]int{}
+	virtual.Run(t, bounds, func(b *virtual.Bubble) {
+		w.Bubble = b
+		w.live(slices.Repeat([]library.Library{o.Library}, w.plan.Clients))
+		faults = w.Faults()
+	})
+	report, h := w.run.Judge()
+	for name, n := range faults {
+		report.Faults[name] += n
+	}
+	for _, v := range w.trace.storms(w.plan) {
+		report.Kinds[v.Property]++
+		report.Violations = append(report.Violations, v)
+	}
+	if len(report.Violations) > 0 && evidence != "" {
+		if err := w.keep(filepath.Join(evidence, o.Library.Name+"-"+strconv.FormatUint(seed, 10)), report, h); err != nil {
+			t.Error(err)
+		}
+	}
+	return report
+}
+
+func (w *world) keep(dir string, report *workload.Report, h history.History) error {
+	return errors.Join(
+		w.run.Keep(dir, report, w.plan.String(), h),
+		workload.WriteFile(filepath.Join(dir, "trace.jsonl"), func(out io.Writer) error {
+			enc := json.NewEncoder(out)
+			for _, e := range w.trace.events {
+				if err := enc.Encode(e); err != nil {
+					return err
+				}
+			}
+			return nil
+		}))
+}
+
+// live is what happens in the bubble.
+func (w *world) live(libs []library.Library) {
+	var err error
+	if w.run, err = workload.New(w, w.plan.Plan, time.Now().Add(-w.Now()), libs...); err != nil {
+		w.T().Fatal(err)
+	}
+	defer w.run.Close()
+	w.audit()
+	defer w.stopAudit()
+	if w.plan.Dense {
+		ctx, cancel := context.WithCancel(context.Background())
+		var flusher sync.WaitGroup
+		flusher.Go(func() { w.flush(ctx) })
+		defer flusher.Wait()
+		defer cancel()
+	}
+	w.run.Live(w.disturb)
+}
+
+// disturb causes the faults of the plan until they are over.
+func (w *world) disturb() {
+	ctx, cancel := context.WithTimeout(context.Background(), w.plan.Length)
+	defer cancel()
+	var faults sync.WaitGroup
+	for _, n := range w.run.Nodes {
+		faults.Go(func() { client{n, w, w.networks[n.Name]}.disturb(ctx) })
+	}
+	if len(w.plan.Actions) > 0 {
+		faults.Go(func() { w.run.Act(ctx, w.plan.Inaction) })
+	}
+	faults.Wait()
+}
+
+// flush writes the store every few milliseconds, until ctx ends. Each read copies what was not written yet, so longer
+// pauses would cost the square of what happens meanwhile.
+func (w *world) flush(ctx context.Context) {
+	for workload.Pause(ctx, 20*time.Millisecond) {
+		if etcd := w.Server().Etcd(); etcd != nil {
+			etcd.KV().Commit()
+		}
+	}
+}
+
+// audit passes the changes of a server that has just started on to the run. They come in the instant in which they happen,
+// because no network lies between.
+func (w *world) audit() {
+	etcd := w.Server().Etcd()
+	w.changes, w.audited = etcd.Watchable().NewWatchStream(), make(chan struct{})
+	from := w.run.Audited() + 1
+	if from == 1 {
+		from = etcd.KV().Rev() + 1 // from now on, because nobody has written yet
+	}
+	if _, err := w.changes.Watch(context.Background(), 0, []byte{0}, []byte{}, from); err != nil {
+		w.run.Audit(nil, err)
+	}
+	go func() {
+		defer close(w.audited)
+		for resp := range w.changes.Chan() {
+			if resp.CompactRevision > 0 {
+				w.run.Audit(nil, workload.ErrCompacted)
+			}
+			w.run.Audit(resp.Events, nil)
+		}
+	}()
+}
+
+func (w *world) stopAudit() {
+	w.changes.Close()
+	<-w.audited
+}
+
+// Connect implements [workload.Host].
+func (w *world) Connect(name string) (*clientv3.Client, error) {
+	client, network := w.Client(name)
+	w.networks[name] = network
+	return client, nil
+}
+
+// Revision implements [workload.Host].
+func (w *world) Revision() (int64, bool) {
+	etcd := w.Server().Etcd()
+	if etcd == nil {
+		return 0, false
+	}
+	return etcd.KV().Rev(), true
+}
+
+// LeaseTTL implements [workload.Host].
+func (w *world) LeaseTTL(id clientv3.LeaseID) (left time.Duration, ok bool) {
+	etcd := w.Server().Etcd()
+	if etcd == nil {
+		return 0, false
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	defer cancel()
+	resp, err := etcd.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: int64(id)})
+	switch {
+	case errors.Is(err, lease.ErrLeaseNotFound):
+		return -time.Second, true
+	case err != nil:
+		return 0, false
+	}
+	return time.Duration(resp.TTL) * time.Second, true
+}
+
+// Expiry implements [workload.Host]. In virtual time, LeaseTTL shows a session that relies on its lease for too long.
+func (w *world) Expiry(clientv3.LeaseID) (time.Time, bool) { return time.Time{}, false }
+
+// Delay implements [workload.Host].
+func (w *world) Delay() time.Duration { return w.trace.delayAt(w.Now()) }

@@ -1,0 +1,94 @@
+package sim
+
+import (
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+	"example.com/etcd/concurrency/internal/tests/robustness/workload"
+)
+
+// kept is how many events of the networks are kept as evidence.
+const kept = 1 << 17
+
+// trace is what is known from the events of the networks, which come one at a time.
+type trace struct {
+	events   []virtual.Event          // the newest ones
+	sent     map[callOf]time.Duration // transactions that have not arrived
+	renewals map[second]int           // calls for renewals
+	arrived  *atomic.Pointer[arrival] // the newest one
+}
+
+// callOf is a call of a client.
+type callOf struct {
+	client string
+	number int
+}
+
+// second is a second of a client.
+type second struct {
+	client string
+	number int
+}
+
+// arrival is when a transaction arrived, and how long it was under way.
+type arrival struct{ at, delay time.Duration }
+
+func newTrace() trace {
+	return trace{sent: map[callOf]time.Duration{}, renewals: map[second]int{}, arrived: &atomic.Pointer[arrival]{}}
+}
+
+func (t *trace) add(e virtual.Event) {
+	if len(t.events) == 2*kept {
+		t.events = append(t.events[:0], t.events[kept:]...)
+	}
+	t.events = append(t.events, e)
+	call := callOf{e.Client, e.Call}
+	switch {
+	case e.Kind == virtual.KeepAlive && e.What == virtual.Sent:
+		t.renewals[second{e.Client, int(e.At / time.Second)}]++
+	case e.Kind == virtual.Txn && e.What == virtual.Sent:
+		t.sent[call] = e.At
+	case e.Kind == virtual.Txn && e.What == virtual.Arrived:
+		t.arrived.Store(&arrival{e.At, e.At - t.sent[call]})
+		delete(t.sent, call)
+	}
+}
+
+// delayAt returns how long the transaction was under way that arrived at an instant.
+func (t *trace) delayAt(now time.Duration) time.Duration {
+	last := t.arrived.Load()
+	if last == nil || last.at != now {
+		return 0
+	}
+	return last.delay
+}
+
+// repeats is how often etcd's client repeats a call for a renewal without a pause before this package cancels it. Where a
+// program has replaced the Lease, the package lets it.
+const repeats = 8
+
+// storms finds clients that call for renewals more often than four times a second for each session.
+func (t *trace) storms(p Plan) (found []workload.Found) {
+	sessions := p.Workers + len(p.Background) + 1 // one may be about to end
+	most := 5 * sessions                          // four, and one at the edge
+	if p.ForeignLease {
+		most *= repeats
+	}
+	worst := map[string]second{}
+	for at, n := range t.renewals {
+		if top := t.renewals[worst[at.client]]; n > top {
+			worst[at.client] = at
+		}
+	}
+	for client, at := range worst {
+		if n := t.renewals[at]; n > most {
+			found = append(found, workload.Found{
+				Seed: p.Seed, Property: "storm", At: time.Duration(at.number) * time.Second,
+				Text: fmt.Sprintf("%s with at most %d sessions called %d times for renewals in a second", client, sessions, n),
+			})
+		}
+	}
+	return found
+}

@@ -1,0 +1,116 @@
+package sim
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"example.com/etcd/concurrency/internal/tests/library"
+	"example.com/etcd/concurrency/internal/tests/robustness/workload"
+)
+
+// The binary of the tests is also the program that plays worlds, because a bubble needs a test.
+func TestMain(m *testing.M) {
+	if len(os.Args) > 1 && os.Args[1] == "play" {
+		os.Exit(Command(os.Args[2:], os.Stdout, os.Stderr))
+	}
+	os.Exit(m.Run())
+}
+
+// TestWorld plays the world that Command asks for, or a short one.
+func TestWorld(t *testing.T) {
+	if seed, o, evidence, ok := Given(); ok {
+		require.NoError(t, Play(t, seed, o, evidence).Send(os.Stdout))
+		return
+	}
+	r := Play(t, 1, Options{Library: library.Here, World: "any", Length: time.Minute}, "")
+	assert.NotEmpty(t, r.Operations)
+	assert.NotEmpty(t, r.Faults)
+	assert.Greater(t, r.Lasted, time.Minute)
+	assert.Empty(t, r.Violations)
+}
+
+// The checks find violations of upstream's package, and leave evidence.
+func TestUpstreamViolates(t *testing.T) {
+	total, evidence := workload.NewReport(), t.TempDir()
+	for seed := uint64(100); seed < 103; seed++ {
+		total.Add(Play(t, seed, Options{Library: library.Upstream, World: "locks", Length: 2 * time.Minute}, evidence))
+	}
+	assert.NotZero(t, total.Kinds["overstay"]+total.Kinds["overlap"]+total.Kinds["wait"], total.Kinds)
+	for _, name := range []string{"report.txt", "history.jsonl", "trace.jsonl"} {
+		found, err := filepath.Glob(filepath.Join(evidence, "upstream-10?", name))
+		require.NoError(t, err)
+		assert.NotEmpty(t, found, name)
+	}
+	var page strings.Builder
+	total.Print(&page)
+	assert.Contains(t, page.String(), "| Lock |")
+	assert.Contains(t, page.String(), "seed 100, at ")
+}
+
+func TestCommandRefuses(t *testing.T) {
+	for flags, complaint := range map[string]string{
+		"-hours many":                 `HOURS is "many"`,
+		"-hours -1":                   `HOURS is "-1"`,
+		"-hours 0":                    `HOURS is "0"`,
+		"-hours NaN":                  `HOURS is "NaN"`,
+		"-seed x7":                    `SEED is "x7"`,
+		"-seed -7":                    `SEED is "-7"`,
+		"-upstream yes":               `UPSTREAM is "yes"`,
+		"-upstream 1 -world contexts": "upstream's package can't play",
+		"-world sea":                  `no world is named "sea"`,
+		"more":                        `"more" is no flag`,
+	} {
+		var out, errs strings.Builder
+		assert.Equal(t, 2, Command(strings.Fields(flags), &out, &errs), flags)
+		assert.Contains(t, errs.String(), complaint)
+		assert.Empty(t, out.String())
+	}
+}
+
+// In a thousand plans everything there is occurs, and upstream's package is not asked for what it can't do.
+func TestPlans(t *testing.T) {
+	for _, lib := range []library.Library{library.Here, library.Upstream} {
+		here, seen, clear := lib.Name == library.Here.Name, map[string]bool{}, 0
+		for seed := range uint64(1000) {
+			p := NewPlan(seed, Options{Library: lib})
+			require.NotEmpty(t, p.Kinds)
+			require.Equal(t, p.String(), NewPlan(seed, Options{Library: lib}).String())
+			require.Contains(t, p.String(), p.World)
+			seen["world "+p.World] = true
+			for _, k := range p.Kinds {
+				seen[k.Name] = true
+			}
+			for _, b := range p.Background {
+				seen[b.Name] = true
+			}
+			for _, name := range p.Faults {
+				seen[name] = true
+			}
+			if len(p.Faults)+len(p.Outages) == 0 && !p.Mild {
+				clear++
+				for _, a := range p.Actions {
+					require.False(t, a.Disturbs, a.Name)
+				}
+			}
+		}
+		for _, k := range workload.Kinds {
+			assert.Equal(t, !k.Here || here, seen[k.Name], k.Name)
+		}
+		for _, b := range workload.Background {
+			assert.Equal(t, !b.Here || here, seen[b.Name], b.Name)
+		}
+		for _, w := range Worlds {
+			if here {
+				assert.Equal(t, w.Weight > 0, seen["world "+w.Name], w.Name)
+			}
+		}
+		assert.InDelta(t, 280, clear, 60, "worlds without faults: a sixth, and some kinds")
+		assert.True(t, seen["request-late"] && seen["refused-PermissionDenied"])
+	}
+}

@@ -1,0 +1,168 @@
+package workload
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"strings"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/tests/robustness/history"
+)
+
+// Action is something that an operator does to a running system. It is undone when Do returns, even if ctx has ended.
+type Action struct {
+	Name     string
+	Disturbs bool // it affects calls that have nothing to do with it
+	Do       func(r *Run, ctx context.Context, rnd *rand.Rand) (on string)
+
+	deletesKeys bool // in queues
+	compacts    bool // revisions at which transactions may be reading
+}
+
+// Actions lists the actions for which a client suffices.
+var Actions = []Action{
+	{Name: "delete a key", deletesKeys: true, Do: (*Run).deleteKey},
+	{Name: "delete a queue", deletesKeys: true, Do: (*Run).deleteQueue},
+	{Name: "replace a key", deletesKeys: true, Do: (*Run).replaceKey},
+	{Name: "revoke a lease", deletesKeys: true, Do: (*Run).revokeLease},
+	{Name: "compact", compacts: true, Do: (*Run).compact},
+}
+
+// Act lets the operator act until ctx ends, with pauses of up to the given length.
+func (r *Run) Act(ctx context.Context, longestPause time.Duration) {
+	rnd := r.Rand("operator")
+	for Pause(ctx, between(rnd, 0, longestPause)) {
+		a := pick(rnd, r.Plan.Actions)
+		f := history.Fault{What: a.Name, From: r.Now()}
+		f.On = a.Do(r, ctx, rnd)
+		f.To = r.Now()
+		r.Record(f)
+	}
+}
+
+// operatorContext returns the context of a call by the operator, which goes on after the end of the faults.
+func operatorContext() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.Background(), 10*time.Second)
+}
+
+// victim returns a key in a queue, in most cases the oldest one, and the zero value if all queues are empty.
+func (r *Run) victim(rnd *rand.Rand) (k queuedKey) {
+	keys := r.audit.queued()
+	switch {
+	case len(keys) == 0:
+		return k
+	case rnd.IntN(3) == 0:
+		return pick(rnd, keys)
+	}
+	return keys[0]
+}
+
+func (r *Run) deleteKey(_ context.Context, rnd *rand.Rand) string {
+	k := r.victim(rnd)
+	if k.Token != 0 {
+		r.take(k.key, k.Token)
+	}
+	return k.key
+}
+
+// take deletes a key and reports whether it existed. It records a [history.Loss], because the owner notices that later. It
+// repeats the call until a member answers, because no session deletes a key that the operator has put.
+func (r *Run) take(key string, token int64) bool {
+	r.rec.Add(history.Record{Loss: &history.Loss{Token: token, At: r.Now()}})
+	ctx, cancel := operatorContext()
+	defer cancel()
+	for {
+		resp, err := r.Operator.Txn(ctx).If(created(key, token)).Then(clientv3.OpDelete(key)).Commit()
+		if err == nil || ctx.Err() != nil {
+			return err == nil && resp.Succeeded
+		}
+		Pause(ctx, 50*time.Millisecond)
+	}
+}
+
+// deleteQueue deletes several keys of a queue at one revision.
+func (r *Run) deleteQueue(_ context.Context, rnd *rand.Rand) string {
+	name := r.victim(rnd).Name
+	var ops []clientv3.Op
+	for _, k := range r.audit.queued() {
+		if k.Name == name && len(ops) < 100 && (len(ops) == 0 || rnd.IntN(2) == 0) {
+			r.rec.Add(history.Record{Loss: &history.Loss{Token: k.Token, At: r.Now()}})
+			ops = append(ops, clientv3.OpTxn(
+				[]clientv3.Cmp{created(k.key, k.Token)}, []clientv3.Op{clientv3.OpDelete(k.key)}, nil))
+		}
+	}
+	ctx, cancel := operatorContext()
+	defer cancel()
+	if len(ops) > 0 {
+		_, _ = r.Operator.Txn(ctx).Then(ops...).Commit()
+	}
+	return name
+}
+
+// replaceKey deletes a key, puts it again with the same name, and deletes that one after a while.
+func (r *Run) replaceKey(ctx context.Context, rnd *rand.Rand) string {
+	k := r.victim(rnd)
+	if k.Lease == 0 || !strings.HasPrefix(k.key, queues) {
+		return ""
+	}
+	if !r.take(k.key, k.Token) {
+		return k.key
+	}
+	limited, cancel := operatorContext()
+	defer cancel()
+	put, err := r.Operator.Put(limited, k.key, k.Value, clientv3.WithLease(clientv3.LeaseID(k.Lease)))
+	if err != nil { // the lease has ended meanwhile
+		return k.key
+	}
+	Pause(ctx, between(rnd, 0, 2*time.Second))
+	r.take(k.key, put.Header.Revision)
+	return k.key
+}
+
+func (r *Run) revokeLease(_ context.Context, rnd *rand.Rand) string {
+	k := r.victim(rnd)
+	if k.Lease == 0 {
+		return ""
+	}
+	r.rec.Add(history.Record{Loss: &history.Loss{Lease: k.Lease, At: r.Now()}})
+	r.noteRevoked(k.Lease, false)
+	ctx, cancel := operatorContext()
+	defer cancel()
+	if _, err := r.Operator.Revoke(ctx, clientv3.LeaseID(k.Lease)); err != nil {
+		return fmt.Sprintf("%x: %v", k.Lease, err)
+	}
+	r.noteRevoked(k.Lease, true)
+	return strconv.FormatInt(k.Lease, 16)
+}
+
+// revocation contains the times at which the operator asked for the revocation of a lease, and got the answer; 0: never.
+type revocation struct{ ordered, done time.Duration }
+
+func (r *Run) noteRevoked(lease int64, done bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	v := r.revoked[lease]
+	if v.ordered = r.Now(); done {
+		v.done = v.ordered
+	}
+	r.revoked[lease] = v
+}
+
+func (r *Run) revocationOf(lease int64) revocation {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.revoked[lease]
+}
+
+// compact compacts the store up to the last revision that was audited.
+func (r *Run) compact(context.Context, *rand.Rand) string {
+	ctx, cancel := operatorContext()
+	defer cancel()
+	rev := r.audit.seen()
+	_, err := r.Operator.Compact(ctx, rev)
+	return fmt.Sprintf("revision %d: %v", rev, err)
+}

@@ -1,0 +1,184 @@
+package workload
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"example.com/etcd/concurrency/internal/tests/robustness/history"
+)
+
+// auditor records every change of every key, without a gap. The host passes the changes on.
+type auditor struct {
+	rec   *history.Recorder
+	delay func() time.Duration // see Host.Delay
+
+	mu     sync.Mutex               // guards the fields below
+	rev    int64                    // of the last change that was recorded
+	lives  map[string]*history.Life // by key
+	gone   map[int64]time.Duration  // by token, when its key was deleted
+	delays map[int64]time.Duration  // by token, how long the request was under way that created its key
+	err    error
+}
+
+func newAuditor(rec *history.Recorder, delay func() time.Duration) *auditor {
+	return &auditor{
+		rec: rec, delay: delay, lives: map[string]*history.Life{}, gone: map[int64]time.Duration{},
+		delays: map[int64]time.Duration{},
+	}
+}
+
+// Audited returns the revision of the last change that was passed to [Run.Audit].
+func (r *Run) Audited() int64 { return r.audit.seen() }
+
+// Audit records changes, which have to come in order and without a gap. An error says that there is one.
+func (r *Run) Audit(events []*mvccpb.Event, err error) {
+	a := r.audit
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.err = cmp.Or(a.err, err)
+	for _, ev := range events {
+		a.change(ev)
+		a.rev = ev.Kv.ModRevision
+	}
+}
+
+// finish records the keys that still exist.
+func (a *auditor) finish() error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, key := range slices.Sorted(maps.Keys(a.lives)) {
+		a.rec.Add(history.Record{Life: a.lives[key]})
+	}
+	return a.err
+}
+
+func (a *auditor) seen() int64 {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.rev
+}
+
+// goneAt returns when the key of a token was deleted.
+func (a *auditor) goneAt(token int64) (time.Duration, bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	at, ok := a.gone[token]
+	return at, ok
+}
+
+// delayOf returns how long the request was under way that created the key of a token.
+func (a *auditor) delayOf(token int64) time.Duration {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.delays[token]
+}
+
+// queuedKey is a key that exists in a queue.
+type queuedKey struct {
+	history.Life
+	key string
+}
+
+// queued returns the keys in all queues, the oldest first.
+func (a *auditor) queued() (keys []queuedKey) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for key, life := range a.lives {
+		keys = append(keys, queuedKey{*life, key})
+	}
+	slices.SortFunc(keys, func(a, b queuedKey) int {
+		return cmp.Or(cmp.Compare(a.Token, b.Token), strings.Compare(a.key, b.key))
+	})
+	return keys
+}
+
+// Leads reports whether a client, by its number in the history, leads an election.
+func (r *Run) Leads(client int) bool {
+	first := map[string]bool{}
+	for _, k := range r.audit.queued() {
+		if !first[k.Name] && strings.HasPrefix(k.Value, strconv.Itoa(client)+".") {
+			return true
+		}
+		first[k.Name] = true
+	}
+	return false
+}
+
+// queue describes the queue of a name.
+func (r *Run) queue(name string) string {
+	var parts []string
+	for _, k := range r.audit.queued() {
+		if k.Name == name {
+			parts = append(parts, fmt.Sprintf("token %d of lease %x since %v", k.Token, k.Lease, k.Created))
+		}
+	}
+	return strings.Join(parts, ", ")
+}
+
+func (a *auditor) change(ev *mvccpb.Event) {
+	key, now := string(ev.Kv.Key), a.rec.Now()
+	area, rest, _ := strings.Cut(key, "/")
+	switch area + "/" {
+	case guarded:
+		if ev.Type == mvccpb.Event_DELETE {
+			return
+		}
+		w := history.Write{Name: rest, Rev: ev.Kv.ModRevision, At: now}
+		if _, err := fmt.Sscanf(string(ev.Kv.Value), guardedFormat, &w.Token, &w.Client, &w.Package); err != nil {
+			a.err = fmt.Errorf("%q: %w", ev.Kv.Value, err)
+		}
+		a.rec.Add(history.Record{Write: &w})
+	case registers:
+		a.rec.Add(history.Record{Commit: &history.Commit{
+			Key: key, Value: string(ev.Kv.Value), Rev: ev.Kv.ModRevision, At: now,
+		}})
+	case meetings:
+		if name, ok := strings.CutSuffix(key, "/ready"); ok {
+			a.beginRound(name, now, ev)
+		} else {
+			a.changeQueue(key, now, ev)
+		}
+	case queues:
+		a.changeQueue(key, now, ev)
+	}
+}
+
+// beginRound records that a round of a double barrier begins. The last participant of a round deletes the key.
+func (a *auditor) beginRound(name string, now time.Duration, ev *mvccpb.Event) {
+	if ev.Type == mvccpb.Event_DELETE {
+		return
+	}
+	r := history.Round{Name: name, Of: participants(name), Rev: ev.Kv.ModRevision, At: now}
+	last, err := strconv.ParseInt(string(ev.Kv.Value), 10, 64)
+	r.Last, a.err = last, cmp.Or(a.err, err)
+	a.rec.Add(history.Record{Round: &r})
+}
+
+func (a *auditor) changeQueue(key string, now time.Duration, ev *mvccpb.Event) {
+	life := a.lives[key]
+	switch {
+	case ev.Type == mvccpb.Event_DELETE && life != nil:
+		life.Deleted, life.Gone = ev.Kv.ModRevision, now
+		a.gone[life.Token] = now
+		a.rec.Add(history.Record{Life: life})
+		delete(a.lives, key)
+	case ev.Type == mvccpb.Event_PUT && ev.Kv.CreateRevision == ev.Kv.ModRevision:
+		a.delays[ev.Kv.CreateRevision] = a.delay()
+		life := history.LifeOf(key)
+		life.Token, life.Lease, life.Created = ev.Kv.CreateRevision, ev.Kv.Lease, now
+		life.Value = string(ev.Kv.Value)
+		a.lives[key] = &life
+	}
+}
+
+// ErrCompacted says that changes were compacted before they were passed to [Run.Audit].
+var ErrCompacted = errors.New("the store was compacted before all changes were audited")

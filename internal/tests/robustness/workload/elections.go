@@ -1,0 +1,289 @@
+package workload
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/tests/library"
+	"example.com/etcd/concurrency/internal/tests/robustness/history"
+)
+
+func (w *worker) anyElection() string { return w.election(w.rnd.IntN(w.Plan.Elections)) }
+
+// created returns a comparison that is true while the key exists and has the given create revision.
+func created(key string, rev int64) clientv3.Cmp {
+	return clientv3.Compare(clientv3.CreateRevision(key), "=", rev)
+}
+
+// with returns a call of Campaign or Proclaim with a new value.
+func (w *worker) with(f func(context.Context, string) error) func(context.Context) error {
+	value := w.value()
+	return func(ctx context.Context) error { return f(ctx, value) }
+}
+
+// elect campaigns and leads for a while. It reports whether it led.
+func (w *worker) elect(ctx context.Context, name string, e library.Election) bool {
+	s := w.session
+	if w.call(ctx, call{op: "Campaign", name: name, lease: s.lease, limit: w.patience()}, w.with(e.Campaign)) != nil {
+		return false
+	}
+	o := w.owning(s, name, e.Rev(), created(e.Key(), e.Rev()), e)
+	if w.rnd.IntN(3) == 0 {
+		_ = w.call(ctx, call{op: "Proclaim", name: name, lease: s.lease, limit: w.patience()}, w.with(e.Proclaim))
+	}
+	w.hold(ctx, o)
+	return true
+}
+
+// candidates lets goroutines campaign with one session, and a handle and a value each. They share the key, which has the
+// latest value, and the first Resign deletes it for all of them.
+func (w *worker) candidates(ctx context.Context) {
+	s, name := w.session, w.anyElection()
+	w.concurrently(2, func(sibling *worker) {
+		Pause(ctx, sibling.think()/4)
+		e := s.NewElection(name)
+		c := call{op: "Campaign", name: name, lease: s.lease, limit: sibling.patience()}
+		if sibling.call(ctx, c, sibling.with(e.Campaign)) != nil {
+			return
+		}
+		o := sibling.owning(s, name, e.Rev(), created(e.Key(), e.Rev()), e)
+		o.handle, o.session = nil, nil // another goroutine may have resigned
+		sibling.hold(ctx, o.within(e.(library.Owned).Ctx(), s.ttl))
+		c.op, c.limit = "Resign", sibling.patience()
+		_ = sibling.call(ctx, c, e.Resign)
+	})
+}
+
+// campaign leads for a while, proclaims and resigns.
+func (w *worker) campaign(ctx context.Context) {
+	name := w.anyElection()
+	e := w.session.NewElection(name)
+	if !w.elect(ctx, name, e) {
+		return
+	}
+	if w.rnd.IntN(5) == 0 { // the same handle again, with a new value
+		w.elect(ctx, name, e)
+	}
+	w.resign(ctx, name, e)
+}
+
+func (w *worker) resign(ctx context.Context, name string, e library.Election) {
+	err := w.release(ctx, call{op: "Resign", name: name, lease: w.session.lease}, e.Resign)
+	if err != nil && w.rnd.IntN(2) == 0 {
+		w.closeSession()
+	}
+}
+
+// lead leads by Election.Lead.
+func (w *worker) lead(ctx context.Context) {
+	s, name := w.session, w.anyElection()
+	e := s.NewElection(name)
+	value := w.value()
+	_ = w.call(ctx, call{op: "Lead", name: name, lease: s.lease, limit: w.patience()}, func(ctx context.Context) error {
+		return e.(library.Leading).Lead(ctx, value, func(ctx context.Context) error {
+			w.hold(ctx, w.owning(s, name, e.Rev(), created(e.Key(), e.Rev()), e).within(ctx, s.ttl))
+			return nil
+		})
+	})
+}
+
+// resume leads and then acts like a process after a restart: it opens a new session on the old lease and resumes the
+// election. If Proclaim succeeds, it still leads.
+func (w *worker) resume(ctx context.Context) {
+	name := w.anyElection()
+	e := w.session.NewElection(name)
+	if !w.elect(ctx, name, e) {
+		return
+	}
+	key, rev, old := e.Key(), e.Rev(), w.session
+	if key == "" { // the session was lost at this moment
+		w.resign(ctx, name, e)
+		return
+	}
+	old.leave()
+	old.Orphan()
+	if !closed(w.calm) && w.rnd.IntN(2) == 0 { // the lease may be about to expire
+		Pause(ctx, w.Plan.round(between(w.rnd, 0, old.ttl)))
+	}
+	if w.session = w.open(ctx, library.SessionOptions{Lease: old.lease}); w.session == nil {
+		return
+	}
+	e = w.session.ResumeElection(name+w.lib.Slash, key, rev)
+	c := call{op: "Proclaim, resumed", name: name, lease: w.session.lease, limit: w.patience()}
+	if w.call(ctx, c, w.with(e.Proclaim)) == nil {
+		w.hold(ctx, w.owning(w.session, name, rev, created(key, rev), e))
+	}
+	w.resign(ctx, name, e)
+}
+
+// leader asks who leads.
+func (w *worker) leader(ctx context.Context) {
+	name, before := w.anyElection(), w.audit.seen()
+	e := w.session.NewElection(name)
+	_ = w.call(ctx, call{op: "Leader", name: name, limit: w.patience()}, func(ctx context.Context) error {
+		resp, err := e.Leader(ctx)
+		if err != nil {
+			return err
+		}
+		w.rec.Add(history.Record{Sighting: &history.Sighting{
+			Who: w.who, Name: name, Token: resp.Kvs[0].CreateRevision, From: before, To: resp.Header.Revision, At: w.Now(),
+		}})
+		return nil
+	})
+}
+
+// latest is the last value that an observer has received.
+type latest struct {
+	name string
+	how  string
+
+	mu    sync.Mutex // guards value
+	value string
+}
+
+func (l *latest) set(value string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.value = value
+}
+
+func (l *latest) get() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.value
+}
+
+func (n *Node) newLatest(name, how string) *latest {
+	l := &latest{name: name, how: how}
+	n.pendingMu.Lock()
+	defer n.pendingMu.Unlock()
+	n.latests = append(n.latests, l)
+	return l
+}
+
+// observe follows an election by Observe.
+func (w *worker) observe(ctx context.Context) {
+	w.follow(ctx, "Observe", func(ctx context.Context, stream int64, e library.Election, last *latest) error {
+		for resp := range e.Observe(ctx) {
+			kv := resp.Kvs[0]
+			last.set(string(kv.Value))
+			s := history.Sighting{
+				Who: w.who, Stream: stream, Name: last.name, Token: kv.CreateRevision,
+				From: resp.Header.Revision, To: resp.Header.Revision, At: w.Now(),
+			}
+			if !w.here() { // its header is of a later revision than the event
+				s.From = kv.ModRevision
+			}
+			w.rec.Add(history.Record{Sighting: &s})
+		}
+		return nil
+	})
+}
+
+// leaders follows an election by Leaders. A report that nobody leads has no revision, so it is recorded for the span from
+// the last known revision to the present one.
+func (w *worker) leaders(ctx context.Context) {
+	w.follow(ctx, "Leaders", func(ctx context.Context, stream int64, e library.Election, last *latest) error {
+		known := w.audit.seen()
+		for l, err := range e.(library.Following).Leaders(ctx) {
+			if err != nil {
+				return err
+			}
+			last.set(l.Value)
+			s := history.Sighting{
+				Who: w.who, Stream: stream, Name: last.name, Token: l.Rev, From: l.Revision, To: l.Revision, At: w.Now(),
+			}
+			if l == (concurrency.Leader{}) {
+				rev, ok := w.Revision()
+				if !ok && !w.Plan.exact() {
+					continue
+				}
+				s.From, s.To = known, max(rev, w.audit.seen())
+			} else {
+				known = max(known, l.Revision)
+			}
+			w.rec.Add(history.Record{Sighting: &s})
+		}
+		return nil
+	})
+}
+
+// follow observes an election again and again until ctx ends. After the faults, an observer has no time limit. The session
+// is only needed to create the handle, and may end.
+func (w *worker) follow(
+	ctx context.Context, how string, read func(context.Context, int64, library.Election, *latest) error,
+) {
+	last := w.newLatest(w.anyElection(), how)
+	for Pause(ctx, between(w.rnd, 0, time.Second)) {
+		if !w.reopen(ctx) {
+			continue
+		}
+		limited, cancel := context.WithCancel(ctx)
+		limit := time.AfterFunc(between(w.rnd, time.Second, 2*time.Minute), func() {
+			if !closed(w.calm) {
+				cancel()
+			}
+		})
+		stream, since := w.streams.Add(1), w.Now()
+		err := read(limited, stream, w.session.NewElection(last.name), last)
+		mayEnd := injected(err) || err == nil && w.Plan.Refusals // Observe does not say why it ends
+		if w.here() && limited.Err() == nil && w.client.Ctx().Err() == nil && !mayEnd {
+			w.violate("observer", "%s of %q ended by itself: %v", how, last.name, err)
+		}
+		limit.Stop()
+		cancel()
+		w.Run.mu.Lock()
+		w.followed = append(w.followed, followed{w.Node, last.name, how, stream, Span{since, w.Now()}})
+		w.Run.mu.Unlock()
+	}
+	w.closeSession()
+}
+
+// runLeader calls RunLeader again and again. The pauses are short, because somebody has to lead soon after the faults.
+func (w *worker) runLeader(ctx context.Context) {
+	for Pause(ctx, min(w.think(), 5*time.Second)) {
+		value, ttl := w.value(), pick(w.rnd, w.Plan.TTLs)
+		opts := []concurrency.LeaderOption{concurrency.WithTTL(ttl)}
+		if w.Plan.Margins {
+			opts = append(opts, concurrency.WithSafetyMargin(time.Duration(ttl)*time.Second/4))
+		}
+		limit := between(w.rnd, 2*time.Second, time.Minute)
+		lost := false // when the function returned last
+		err := w.call(ctx, call{op: "RunLeader", name: runElection, limit: limit}, func(ctx context.Context) error {
+			running := make(chan struct{}, 1)
+			return concurrency.RunLeader(ctx, w.client, runElection, value, func(ctx context.Context, e *concurrency.Election) error {
+				select {
+				case running <- struct{}{}:
+				default:
+					w.violate("run", "RunLeader runs two functions")
+				}
+				defer func() { <-running }()
+				w.led.Add(1)
+				w.holdLeadership(ctx, e, time.Duration(ttl)*time.Second)
+				lost = ctx.Err() != nil
+				return nil
+			}, opts...)
+		})
+		if err == nil && lost {
+			w.violate("run", "RunLeader returned nil although its function did not lead any more")
+		}
+	}
+}
+
+// holdLeadership holds the leadership that RunLeader has acquired. If it was lost already, its context must have ended.
+func (w *worker) holdLeadership(ctx context.Context, e *concurrency.Election, ttl time.Duration) {
+	o := ownership{
+		Hold:  history.Hold{Who: w.who, Name: runElection, Token: e.Rev(), Lease: int64(e.Session().Lease())},
+		guard: e.IsLeader(), deadline: e.Session().Deadline,
+	}
+	switch {
+	case o.Token != 0:
+		w.hold(ctx, o.within(ctx, ttl))
+	case ctx.Err() == nil:
+		w.violate("handle", "the election of RunLeader does not lead, and the context lives")
+	}
+}

@@ -1,0 +1,96 @@
+package workload
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"example.com/etcd/concurrency/internal/tests/library"
+	"example.com/etcd/concurrency/internal/tests/robustness/history"
+)
+
+// oneNode is a run with a node whose round trips take a second.
+func oneNode(p Plan, disturbed ...Span) *Run {
+	p.Subject = library.Here.Name
+	n := &Node{Run: &Run{Plan: p}, Conditions: newConditions(true), lib: library.Here}
+	n.SetRoundTrip(0, time.Second)
+	for _, s := range disturbed {
+		n.Disturb(s, true)
+	}
+	n.Nodes = []*Node{n}
+	return n.Run
+}
+
+// A waiter has four round trips and a quarter of a second after the key ahead was deleted, and a round trip for each
+// other worker of its node.
+func TestLateHandovers(t *testing.T) {
+	const name, lease = "queue/lock-0", 9
+	late := func(workers int, returned time.Duration, disturbed ...Span) []history.Violation {
+		return oneNode(Plan{Workers: workers}, disturbed...).lateHandovers(history.History{
+			{Life: &history.Life{Name: name, Token: 7, Lease: lease, Created: 120 * time.Second}},
+			{Life: &history.Life{Name: name, Token: 5, Created: 110 * time.Second, Deleted: 8, Gone: 200 * time.Second}},
+			{Life: &history.Life{Name: name, Token: 6, Created: 111 * time.Second, Deleted: 9, Gone: 130 * time.Second}},
+			{Call: &history.Call{Op: "Lock", Name: name, Lease: lease, Call: 119 * time.Second, Return: returned}},
+			{Hold: &history.Hold{Name: name, Token: 7, Lease: lease, Start: returned}},
+		})
+	}
+	assert.Empty(t, late(1, 204250*time.Millisecond))
+	found := late(1, 204251*time.Millisecond)
+	require.Len(t, found, 1)
+	assert.Contains(t, found[0].Text, "whose turn came at 3m20s, returned 4.251s later")
+	assert.Empty(t, late(1, 220*time.Second, Span{120 * time.Second, 126 * time.Second}), "a watch may be silent for long")
+	assert.NotEmpty(t, late(1, 220*time.Second, Span{120 * time.Second, 124 * time.Second}))
+	assert.Empty(t, late(3, 206250*time.Millisecond))
+	assert.NotEmpty(t, late(3, 206251*time.Millisecond))
+}
+
+func TestTurnOf(t *testing.T) {
+	life := func(token int64, kind string, gone time.Duration) history.Record {
+		return history.Record{Life: &history.Life{Name: "a", Token: token, Kind: kind, Deleted: 100, Gone: gone}}
+	}
+	queue := queueHistories(history.History{
+		life(2, "p", 50), life(3, "", 20), life(4, "p", 40), life(5, "p", 60), life(6, "p", 70),
+		{Life: &history.Life{Name: "b", Token: 7, Created: 1}},
+		{Life: &history.Life{Name: "b", Token: 8, Created: 2}},
+	})
+	for most, turn := range map[int]time.Duration{0: 20, 1: 60, 2: 50, 3: 40, 4: 20} {
+		at, ok := queue["a"].turnOf(history.Hold{Token: 6, Kind: "p", Most: most})
+		assert.True(t, ok)
+		assert.Equal(t, turn, at, "%d at once", most)
+	}
+	at, ok := queue["a"].turnOf(history.Hold{Token: 6})
+	assert.True(t, ok)
+	assert.EqualValues(t, 60, at, "an exclusive owner waits for all")
+
+	at, ok = queue["b"].turnOf(history.Hold{Token: 7})
+	assert.True(t, ok)
+	assert.EqualValues(t, 1, at)
+	_, ok = queue["b"].turnOf(history.Hold{Token: 8})
+	assert.False(t, ok, "the key ahead exists")
+}
+
+// An observer has four round trips and a quarter of a second to report a leader who lasts.
+func TestStaleObservers(t *testing.T) {
+	const name, at = "queue/election-0", 200 * time.Second
+	stale := func(reported time.Duration, token int64, lasts time.Duration, disturbed ...Span) []history.Violation {
+		r := oneNode(Plan{Workers: 1}, disturbed...)
+		r.followed = []followed{{r.Nodes[0], name, "Observe", 3, Span{100 * time.Second, 900 * time.Second}}}
+		return r.staleObservers(history.History{
+			{Life: &history.Life{Name: name, Token: 5, Created: 90 * time.Second, Deleted: 8, Gone: at}},
+			{Life: &history.Life{Name: name, Token: 7, Created: 120 * time.Second, Deleted: 9, Gone: at + lasts}},
+			{Sighting: &history.Sighting{Name: name, Stream: 3, Token: 5, At: 101 * time.Second}},
+			{Sighting: &history.Sighting{Name: name, Stream: 3, Token: token, At: reported}},
+			{Sighting: &history.Sighting{Name: name, Stream: 4, Token: 7, At: at}},
+		})
+	}
+	const bound = 4250 * time.Millisecond
+	assert.Empty(t, stale(at+bound, 7, time.Minute))
+	found := stale(at+bound+1, 7, time.Minute)
+	require.Len(t, found, 1)
+	assert.Contains(t, found[0].Text, "had not reported token 7, which led since 3m20s, 4.25s later")
+	assert.NotEmpty(t, stale(at+1, 6, time.Minute), "of another leader")
+	assert.Empty(t, stale(at+bound+1, 7, bound), "one who is gone by then need not be reported")
+	assert.Empty(t, stale(at+bound+1, 7, time.Minute, Span{150 * time.Second, 151 * time.Second}))
+}

@@ -1,0 +1,152 @@
+package workload
+
+import (
+	"context"
+	"time"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/tests/robustness/history"
+)
+
+// local lets a few goroutines share a LocalMutex. They exclude each other, and the pair of Rev and Seq increases with every
+// owner.
+func (w *worker) local(ctx context.Context) {
+	s, name := w.session, w.anyLock()
+	m := concurrency.NewLocalMutex(bare(s), name)
+	w.concurrently(2+w.rnd.IntN(4), func(sibling *worker) {
+		for range 1 + sibling.rnd.IntN(12) {
+			if !Pause(ctx, sibling.think()/20) || closed(sibling.resting) || closed(s.Done()) {
+				return
+			}
+			sibling.takeLocal(ctx, s, name, m)
+		}
+	})
+}
+
+func (w *worker) takeLocal(ctx context.Context, s *session, name string, m *concurrency.LocalMutex) {
+	c := call{op: "Do", name: name, lease: s.lease, limit: w.patience()}
+	var owned context.Context
+	hold := func(ctx context.Context, within bool) {
+		defer w.exclude(s, name)()
+		o := w.owning(s, name, m.Rev(), m.IsOwner(), m)
+		if o.Passed = 1 + m.Seq(); o.Token == 0 || m.Rev() == 0 {
+			return // lost already
+		}
+		if within {
+			o = o.within(ctx, s.ttl)
+		}
+		since := s.since
+		if s.adopted { // then sessions that had the lease before have measured releases, too
+			since = 0
+		}
+		w.Run.mu.Lock()
+		w.shared[o.Token] = since
+		w.Run.mu.Unlock()
+		owned = w.hold(ctx, o)
+	}
+	switch w.rnd.IntN(4) {
+	case 0:
+		_ = w.call(ctx, c, func(ctx context.Context) error {
+			return m.Do(ctx, func(ctx context.Context) error {
+				hold(ctx, true)
+				return nil
+			})
+		})
+		return
+	case 1:
+		c.op = "LocalMutex.TryLock"
+		if w.call(ctx, c, m.TryLock) != nil {
+			return
+		}
+	default:
+		c.op = "LocalMutex.Lock"
+		if w.call(ctx, c, m.Lock) != nil {
+			return
+		}
+	}
+	hold(ctx, false)
+	c.op, c.limit = "LocalMutex.Unlock", w.patience()
+	_ = w.call(ctx, c, m.Unlock)
+	w.checkReleased(c.op, name, owned)
+}
+
+// exclude checks that no other goroutine of the session holds the lock until end is called, not even after the lock was
+// lost.
+func (w *worker) exclude(s *session, name string) (end func()) {
+	set := func(inside bool) (before bool) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		before, s.inside[name] = s.inside[name], inside
+		return before
+	}
+	if set(true) {
+		w.violate("overlap", "two goroutines of the session with lease %x hold %q", int64(s.lease), name)
+	}
+	return func() { set(false) }
+}
+
+// serve answers many requests at a time, as a web service does: with one session, and a new handle for each request.
+func (w *worker) serve(ctx context.Context) {
+	s := w.session
+	w.concurrently(w.Plan.Requests, func(request *worker) {
+		for range 1 + request.rnd.IntN(5) {
+			if !Pause(ctx, request.think()) || closed(request.resting) || closed(s.Done()) {
+				return
+			}
+			switch name := request.anyLock(); request.rnd.IntN(3) {
+			case 0:
+				request.permit(ctx)
+			case 1:
+				request.useLocker(ctx, s, name)
+			default:
+				request.takeLocal(ctx, s, name, concurrency.NewLocalMutex(bare(s), name))
+			}
+		}
+	})
+}
+
+// useLocker holds a lock by a Locker of its own.
+func (w *worker) useLocker(ctx context.Context, s *session, name string) {
+	l := s.NewLocker(name)
+	if w.callLocker("Locker.Lock", name, s, l.Lock) != nil {
+		return
+	}
+	end := w.exclude(s, name)
+	w.keep(ctx, s, name)
+	end()
+	_ = w.callLocker("Locker.Unlock", name, s, l.Unlock)
+}
+
+// A session may pass a lock from goroutine to goroutine for the time of passingTrips round trips, and at most for
+// longestPass.
+const (
+	passingTrips = 40 // twenty times the last release, which takes a second call if the key is gone
+	longestPass  = time.Second
+)
+
+// passedOnTooLong finds sessions that passed a lock on for longer than that. It ignores those with faults since they were
+// opened, because the package measures round trips by releases, which the faults may have delayed.
+func (r *Run) passedOnTooLong(h history.History) (found []history.Violation) {
+	for _, list := range h.Holds() {
+		since := map[int64]time.Duration{} // by token, when the session took the lock
+		for _, hold := range list {
+			if hold.Passed == 1 {
+				since[hold.Token] = hold.Start
+			}
+		}
+		for _, hold := range list {
+			taken, ok := since[hold.Token]
+			if !ok || hold.Passed < 2 {
+				continue
+			}
+			n, all, kept := r.node(hold.Client), Span{r.shared[hold.Token], hold.Start}, hold.Start-taken
+			trip := n.LongestRoundTrip(all) + time.Millisecond // a call takes some time even without a round trip
+			if kept > min(passingTrips*trip, longestPass) && n.longestCalm(all, forever) == all.Length() {
+				found = append(found, violation(n.lib.Name, "served", hold.Start,
+					"%v: %q was passed on by token %d, to number %d, %v after the session had taken it, with round trips of %v",
+					hold.Who, hold.Name, hold.Token, hold.Passed, kept, trip))
+			}
+		}
+	}
+	return found
+}

@@ -1,0 +1,446 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/tests/library"
+	"example.com/etcd/concurrency/internal/tests/robustness/history"
+)
+
+// tokenOf returns the create revision in the comparison of IsOwner.
+func tokenOf(owner clientv3.Cmp) int64 { return owner.GetCompare().GetCreateRevision() }
+
+// handle is a Mutex, an Election or one of the other kinds.
+type handle interface {
+	Key() string
+	Header() *pb.ResponseHeader
+}
+
+// ownership is a hold that is about to begin, and how the worker notices its end.
+type ownership struct {
+	history.Hold
+	ctx      context.Context  // of the ownership, if the worker asks for it; else nil
+	lost     <-chan struct{}  // closed when the worker has to assume that it does not own any more
+	guard    clientv3.Cmp     // under which it can write
+	deadline func() time.Time // of the session, nil if it is not known
+	session  *session         // nil if other goroutines may end the ownership
+	handle   handle           // checked after a loss, nil if other goroutines may use it
+	ttl      time.Duration    // of the session, for the check of how soon ctx ends after a loss; 0: no check
+	also     []string         // further names that are held by the same token
+}
+
+// owning returns an ownership. The worker relies on it until the end of its context or, in half of the cases and with
+// upstream's package, until the end of the session.
+func (w *worker) owning(s *session, name string, token int64, guard clientv3.Cmp, by handle) ownership {
+	o := ownership{
+		Hold: history.Hold{Who: w.who, Name: name, Token: token, Lease: int64(s.lease)},
+		lost: s.Done(), guard: guard, session: s, handle: by,
+	}
+	if t, ok := s.Session.(library.Timed); ok {
+		o.deadline = t.Deadline
+	}
+	if w.here() {
+		o.Rev = by.Header().GetRevision() // upstream's package returns an earlier one
+		if owned, ok := by.(library.Owned); ok && w.rnd.IntN(2) == 0 {
+			o.ctx, o.ttl = owned.Ctx(), s.ttl
+			o.lost = o.ctx.Done()
+		}
+	}
+	return o
+}
+
+// within returns the ownership if its end is reported by the context of a function, as of Do, Lead and RunLeader.
+func (o ownership) within(ctx context.Context, ttl time.Duration) ownership {
+	o.ctx, o.lost, o.ttl, o.handle = ctx, ctx.Done(), ttl, nil
+	return o
+}
+
+// lookInterval is how often a worker checks in real time whether it still owns.
+const lookInterval = 3 * time.Millisecond
+
+// hold holds a lock for a while, or until the worker notices that it was lost, or until ctx ends. In some cases it writes
+// under the guard of the ownership. It returns the context of the ownership if that lives at the end, and nil otherwise.
+//
+// In real time, the recorded end is that of the last check that the worker still owned.
+func (w *worker) hold(ctx context.Context, o ownership) (owned context.Context) {
+	o.Start = w.Now()
+	if closed(o.lost) {
+		return nil
+	}
+	defer func() {
+		if o.ctx != nil && o.ctx.Err() == nil {
+			owned = o.ctx
+		}
+	}()
+	if w.Plan.exact() && o.ctx != nil && o.handle != nil && o.Passed == 0 {
+		believed := o // during the release, the owner may rely on the lock until the end of the context
+		context.AfterFunc(o.ctx, func() {
+			believed.End = w.Now()
+			w.record(believed)
+		})
+	}
+	length := w.holdTime()
+	timer := time.NewTimer(length)
+	defer timer.Stop()
+	var writing sync.WaitGroup
+	defer writing.Wait()
+	var writes, looks <-chan time.Time
+	if w.rnd.IntN(4) == 0 {
+		writes = time.After(between(w.rnd, 0, length+1))
+	}
+	if !w.Plan.exact() {
+		ticker := time.NewTicker(lookInterval)
+		defer ticker.Stop()
+		looks = ticker.C
+	}
+	o.End = o.Start
+	calm := w.calm
+	for holds := true; holds; {
+		select {
+		case <-o.lost:
+			holds = false
+		case <-timer.C:
+			holds = false
+		case <-ctx.Done():
+			holds = false
+		case <-calm:
+			calm = nil
+			timer.Reset(brief)
+		case <-writes: // concurrently, so that the end is noticed at once
+			transact := w.transacts()
+			writing.Go(func() { w.writeGuarded(ctx, guardedWrite, o.Name, o.guard, transact) })
+		case <-looks:
+			if w.Now()-o.End > w.Plan.LongestTTL() { // the process was paused, and writes before it checks the ownership
+				w.writeGuarded(ctx, pausedWrite, o.Name, o.guard, w.transacts())
+			}
+			w.look(&o)
+		}
+	}
+	w.look(&o)
+	w.record(o)
+	w.checkDeadline(o)
+	if closed(o.lost) {
+		w.checkLoss(o)
+	} else if gone, ok := w.audit.goneAt(o.Token); ok && o.ttl > 0 {
+		w.checkNoticed(o, Span{max(gone, o.Start), o.End})
+	}
+	return nil
+}
+
+// look extends the ownership to the present unless it was lost. In virtual time it includes the instant of the loss.
+func (w *worker) look(o *ownership) {
+	now := w.Now()
+	if o.deadline != nil && !w.Plan.exact() { // a busy machine runs timers late
+		o.Deadline = w.rec.When(o.deadline())
+	}
+	if w.Plan.exact() || !closed(o.lost) {
+		o.End = now
+	}
+}
+
+// checkDeadline checks that the session relies on its lease for no longer than answered renewals allow.
+func (w *worker) checkDeadline(o ownership) {
+	if o.deadline == nil {
+		return
+	}
+	deadline := o.deadline() // read before Expiry, because a renewal may be answered in between
+	if at, ok := w.Expiry(clientv3.LeaseID(o.Lease)); ok && deadline.After(at) {
+		w.violate("deadline", "the deadline of the session with lease %x is %v after the time at which the lease may expire",
+			o.Lease, deadline.Sub(at))
+	}
+}
+
+func (w *worker) record(o ownership) {
+	for _, name := range append([]string{o.Name}, o.also...) {
+		held := o.Hold
+		held.Name = name
+		w.rec.Add(history.Record{Hold: &held})
+	}
+}
+
+// checkLoss checks an ownership whose context or session has ended: whether it was lost, how soon that was noticed, and
+// whether the handle shows it.
+func (w *worker) checkLoss(o ownership) {
+	gone, ok := w.audit.goneAt(o.Token)
+	if ok && o.ttl > 0 {
+		// The key may have been deleted while the answer that granted the lock was under way.
+		known := Span{max(gone, o.Start), o.End}
+		// At worst, the watch fell silent half a round trip after the loss, and the read that replaced it took a whole
+		// one. A fault may have delayed the read.
+		bound := o.ttl + time.Second + w.LongestRoundTrip(known)*3/2
+		if calm := w.longestUndisturbed(known); calm > bound {
+			w.violate("loss", "token %d of %q was gone for %v before its context ended, %v of them without a fault",
+				o.Token, o.Name, known.Length(), calm)
+		}
+		w.checkNoticed(o, known)
+	}
+	// The context also ends if an error keeps the package from checking the ownership. That is no loss.
+	lost := o.ctx == nil || errors.Is(context.Cause(o.ctx), w.lib.ErrSessionExpired)
+	if w.Plan.exact() && lost && !ok && o.ctx != nil && o.session != nil && o.session.Ctx().Err() == nil {
+		w.violate("loss", "token %d of %q exists, its session lives, and its context has ended with %v",
+			o.Token, o.Name, context.Cause(o.ctx))
+	}
+	if w.here() && lost && o.handle != nil && o.handle.Key() != "" {
+		w.violate("handle", "the handle of %q has the key %q after token %d was lost", o.Name, o.handle.Key(), o.Token)
+	}
+}
+
+// checkNoticed checks that a loss was noticed in time. It was known to the servers in the given span.
+func (w *worker) checkNoticed(o ownership, known Span) {
+	w.ifUndisturbed(known, func(trip, silent time.Duration) {
+		if late := known.Length(); late > w.noticeTime(trip, silent) {
+			w.violateAt("loss", known.To, "token %d of %q was gone for %v, and its context lived, without a fault, with round trips of up to %v",
+				o.Token, o.Name, late, trip)
+		}
+	})
+}
+
+// The operations of guarded writes.
+const (
+	guardedWrite = "guarded write"
+	pausedWrite  = "guarded write after a pause"
+)
+
+// guardedFormat is the value of a guarded write: token, client and package.
+const guardedFormat = "%d %d %s"
+
+var errRejected = errors.New("rejected by the guard")
+
+// transacts draws whether a guarded write is a transaction of this package.
+func (w *worker) transacts() bool { return w.here() && w.rnd.IntN(2) == 0 }
+
+// writeGuarded writes under the guard of an ownership, which may have ended. The auditor records the write if the store
+// has accepted it.
+func (w *worker) writeGuarded(ctx context.Context, op, name string, guard clientv3.Cmp, transact bool) {
+	token := tokenOf(guard)
+	if token == 0 {
+		return
+	}
+	key, value := guarded+name, fmt.Sprintf(guardedFormat, token, w.who.Client, w.who.Package)
+	_ = w.call(ctx, call{op: op, name: name, limit: time.Second}, func(ctx context.Context) error {
+		if transact {
+			_, err := w.lib.Transact(w.client, func(s library.STM) error {
+				s.Put(key, value)
+				return nil
+			}, library.TxnOptions{Ctx: ctx, Guards: []clientv3.Cmp{guard}})
+			return err
+		}
+		resp, err := w.client.Txn(ctx).If(guard).Then(clientv3.OpPut(key, value)).Commit()
+		if err == nil && !resp.Succeeded {
+			return errRejected
+		}
+		return err
+	})
+}
+
+func (w *worker) anyLock() string { return w.lock(w.rnd.IntN(w.Plan.Locks)) }
+
+func (w *worker) lockAndUnlock(ctx context.Context) { w.take(ctx, w.session, w.anyLock(), false) }
+func (w *worker) tryAndUnlock(ctx context.Context)  { w.take(ctx, w.session, w.anyLock(), true) }
+
+// take acquires, holds and releases a lock. If the release fails, it acquires the same lock again, which the failed release
+// must not end when it arrives late, or closes the session.
+func (w *worker) take(ctx context.Context, s *session, name string, try bool) {
+	m := s.NewMutex(name)
+	op, acquire := "Lock", m.Lock
+	if try {
+		op, acquire = "TryLock", m.TryLock
+	}
+	if w.call(ctx, call{op: op, name: name, lease: s.lease, limit: w.patience()}, acquire) != nil {
+		return
+	}
+	guard := m.IsOwner()
+	owned := w.hold(ctx, w.owning(s, name, tokenOf(guard), guard, m))
+	err := w.release(ctx, call{op: "Unlock", name: name, lease: s.lease}, m.Unlock)
+	w.checkReleased("Unlock", name, owned)
+	if w.rnd.IntN(4) == 0 {
+		w.writeGuarded(ctx, guardedWrite, name, guard, w.transacts())
+	}
+	switch {
+	case err == nil || ctx.Err() != nil:
+	case w.rnd.IntN(2) == 0:
+		w.take(ctx, s, name, try)
+	case w.rnd.IntN(2) == 0 && s == w.session:
+		w.closeSession()
+	default:
+		Pause(ctx, w.untilLeftoversShow())
+	}
+}
+
+// release releases a lock. The package must not return an error if the lock was lost meanwhile.
+func (w *worker) release(ctx context.Context, c call, f func(context.Context) error) error {
+	return w.insist(ctx, c, func(ctx context.Context) error {
+		err := f(ctx)
+		if w.here() && (errors.Is(err, w.lib.ErrLockReleased) || errors.Is(err, w.lib.ErrSessionExpired)) {
+			w.violate("handle", "%s of %q after it was acquired: %v", c.op, c.name, err)
+		}
+		return err
+	})
+}
+
+// insist releases a lock and repeats some of the releases that fail.
+func (w *worker) insist(ctx context.Context, c call, f func(context.Context) error) (err error) {
+	for again := true; again; again = err != nil && w.rnd.IntN(2) == 0 {
+		c.limit = w.releaseLimit()
+		err = w.call(ctx, c, f)
+	}
+	return err
+}
+
+// siblings lets goroutines lock the same name with one session and a handle each, so that they share the lock. With
+// upstream's package, the first Unlock releases it for all of them, and the others don't notice.
+func (w *worker) siblings(ctx context.Context) {
+	s, name := w.session, w.anyLock()
+	n, turns := 2+w.rnd.IntN(2), 1
+	if w.Plan.Hasty {
+		n, turns = n+w.rnd.IntN(3), 1+w.rnd.IntN(6)
+	}
+	w.concurrently(n, func(sibling *worker) {
+		for range turns {
+			sibling.takeShared(ctx, s, name)
+		}
+	})
+}
+
+func (w *worker) takeShared(ctx context.Context, s *session, name string) {
+	Pause(ctx, w.think()/4)
+	m := s.NewMutex(name)
+	op, acquire := "Lock", m.Lock
+	if w.rnd.IntN(4) == 0 {
+		op, acquire = "TryLock", m.TryLock
+	}
+	if w.call(ctx, call{op: op, name: name, lease: s.lease, limit: w.patience()}, acquire) != nil {
+		return
+	}
+	token := tokenOf(m.IsOwner())
+	o := w.owning(s, name, token, m.IsOwner(), m)
+	o.handle, o.session = nil, nil // another goroutine may have unlocked
+	if owned, ok := m.(library.Owned); ok {
+		o = o.within(owned.Ctx(), s.ttl)
+	}
+	w.hold(ctx, o)
+	if o.ctx == nil {
+		w.rec.Add(history.Record{Loss: &history.Loss{Token: token, At: w.Now()}})
+	}
+	_ = w.insist(ctx, call{op: "Unlock", name: name, lease: s.lease}, m.Unlock)
+}
+
+// concurrently runs f in n goroutines that share the session of the worker, and waits for them.
+func (w *worker) concurrently(n int, f func(sibling *worker)) {
+	var wg sync.WaitGroup
+	siblings := make([]*worker, n)
+	for i := range siblings {
+		rnd := w.rand(fmt.Sprint("sibling of ", w.index, " at ", w.Now()), i)
+		siblings[i] = &worker{Node: w.Node, rnd: rnd, index: w.index, session: w.session}
+		wg.Go(func() { f(siblings[i]) })
+	}
+	wg.Wait()
+	w.failed = w.failed || slices.ContainsFunc(siblings, func(s *worker) bool { return s.failed })
+}
+
+// locker uses a Locker several times.
+func (w *worker) locker(ctx context.Context) {
+	s, name := w.session, w.anyLock()
+	l := s.NewLocker(name)
+	for range 1 + w.rnd.IntN(3) {
+		if w.callLocker("Locker.Lock", name, s, l.Lock) != nil {
+			return
+		}
+		w.keep(ctx, s, name)
+		if w.callLocker("Locker.Unlock", name, s, l.Unlock) != nil || !Pause(ctx, w.think()) {
+			return
+		}
+	}
+}
+
+// keep keeps a lock for a while without checking whether it lasts.
+func (w *worker) keep(ctx context.Context, s *session, name string) {
+	_ = w.call(ctx, call{op: "keep", name: name, lease: s.lease}, func(ctx context.Context) error {
+		Pause(ctx, w.holdTime())
+		return nil
+	})
+}
+
+// callLocker turns a panic into an error.
+func (w *worker) callLocker(op, name string, s *session, f func()) error {
+	return w.call(context.Background(), call{op: op, name: name, lease: s.lease}, func(context.Context) (err error) {
+		defer func() {
+			if p := recover(); p != nil {
+				err = fmt.Errorf("panic: %v", p)
+			}
+		}()
+		f()
+		return nil
+	})
+}
+
+// orphaned locks with an orphaned session. Its ownership is not recorded, because it ends unnoticed with the lease.
+func (w *worker) orphaned(ctx context.Context) {
+	s, name := w.session, w.anyLock()
+	w.session = nil
+	lost, deadline := closed(s.Done()), time.Time{}
+	if t, ok := s.Session.(library.Timed); ok {
+		deadline = t.Deadline()
+	}
+	s.leave()
+	s.Orphan()
+	m := s.NewMutex(name)
+	err := w.call(ctx, call{op: "Lock", name: name, lease: s.lease, limit: w.patience()}, m.Lock)
+	// After the deadline the lease may have ended, and a late grant may have brought it back since.
+	early := !lost && time.Now().Before(deadline) && errors.Is(err, rpctypes.ErrLeaseNotFound)
+	if left, ok := w.LeaseTTL(s.lease); ok && left >= 0 && early {
+		w.violate("loss", "Lock of %q by an orphaned session returned %q, and its lease lives", name, err)
+	}
+	if err == nil {
+		w.keep(ctx, s, name)
+		_ = w.call(ctx, call{op: "Unlock", name: name, lease: s.lease, limit: w.patience()}, m.Unlock)
+	}
+	w.close(s)
+}
+
+// do holds a lock by Mutex.Do.
+func (w *worker) do(ctx context.Context) {
+	name := w.anyLock()
+	w.doWith(ctx, name, w.session.NewMutex(name))
+}
+
+// doAgain calls Do several times on one handle.
+func (w *worker) doAgain(ctx context.Context) {
+	s, name := w.session, w.anyLock()
+	m := s.NewMutex(name)
+	for range 2 + w.rnd.IntN(4) {
+		w.doWith(ctx, name, m)
+		if closed(w.resting) || w.session != s || !Pause(ctx, w.think()) {
+			return
+		}
+	}
+}
+
+func (w *worker) doWith(ctx context.Context, name string, m library.Mutex) {
+	s := w.session
+	var owned context.Context
+	var returned time.Duration
+	ended := func() time.Duration { return 0 }
+	_ = w.call(ctx, call{op: "Do", name: name, lease: s.lease, limit: w.patience()}, func(ctx context.Context) error {
+		return m.(library.Doer).Do(ctx, func(ctx context.Context) error {
+			guard := m.IsOwner()
+			ended = w.endOf(ctx)
+			owned = w.hold(ctx, w.owning(s, name, tokenOf(guard), guard, m).within(ctx, s.ttl))
+			returned = w.Now()
+			return nil
+		})
+	})
+	w.checkReleased("Do", name, owned)
+	if late := ended() - returned; w.here() && late > w.Plan.Slack {
+		w.violate("handle", "the context of Do of %q lived for %v after its function had returned", name, late)
+	}
+}

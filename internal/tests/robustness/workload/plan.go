@@ -1,0 +1,151 @@
+package workload
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"example.com/etcd/concurrency/internal/tests/library"
+)
+
+// Plan says what the nodes of a run do.
+type Plan struct {
+	Seed        uint64
+	Subject     string // the package under test; nodes with the other package compete with it
+	FirstClient int    // number of the first node, if several processes work on one store
+
+	TTLs       []int // in seconds; each session takes one of them
+	Workers    int   // of each node
+	Requests   int   // that a worker answers at a time, if it is a web service
+	Locks      int
+	Elections  int
+	Registers  int
+	Meeting    int           // number of participants of the double barrier
+	Think      time.Duration // longest pause of a worker between two pieces of work, usually
+	LongHolds  int           // one of this many holds may be long
+	Kinds      []Kind
+	Background []Resident
+	Actions    []Action // of an operator
+	Margins    bool     // sessions may have safety margins
+
+	Dense        bool // hardly any pauses
+	Hasty        bool // calls give up about when answers arrive
+	Busy         bool // workers make no long pauses, see worker.untilLeftoversShow
+	Refusals     bool // calls may fail with errors that are passed on to callers
+	Mild         bool // the faults are such that no session may be lost
+	ForeignLease bool // programs have replaced the Lease of their clients
+
+	// Step makes pauses, holds and timeouts multiples of it, so that they end at the same instants; 0: any duration.
+	Step time.Duration
+	// Slack is how much later than promised something may happen on a busy machine; 0: time is exact.
+	Slack time.Duration
+	// Late is how long after the end of the faults a request may still arrive whose caller has given up.
+	Late time.Duration
+}
+
+// exact reports whether the run happens in virtual time.
+func (p Plan) exact() bool { return p.Slack == 0 }
+
+// ShortestTTL returns the shortest TTL of any session.
+func (p Plan) ShortestTTL() time.Duration { return time.Duration(slices.Min(p.TTLs)) * time.Second }
+
+// LongestTTL returns the longest TTL of any session.
+func (p Plan) LongestTTL() time.Duration { return time.Duration(slices.Max(p.TTLs)) * time.Second }
+
+// round makes a duration a multiple of Step.
+func (p Plan) round(d time.Duration) time.Duration {
+	if p.Step == 0 || d <= 0 {
+		return d
+	}
+	return d.Round(p.Step)
+}
+
+// Kind is a kind of work that a worker does in one go.
+type Kind struct {
+	Name    string // "group/name"
+	Weight  int
+	Here    bool // upstream's package can't do it
+	Session bool // it needs an open session
+	do      func(w *worker, ctx context.Context)
+}
+
+// Kinds lists all of them.
+var Kinds = []Kind{
+	{Name: "lock/lock", Weight: 8, Session: true, do: (*worker).lockAndUnlock},
+	{Name: "lock/try", Weight: 4, Session: true, do: (*worker).tryAndUnlock},
+	{Name: "lock/siblings", Weight: 3, Session: true, do: (*worker).siblings},
+	{Name: "lock/locker", Weight: 2, Here: true, Session: true, do: (*worker).locker},
+	{Name: "lock/orphan", Weight: 1, Session: true, do: (*worker).orphaned},
+	{Name: "kinds/write", Weight: 5, Here: true, Session: true, do: (*worker).write},
+	{Name: "kinds/read", Weight: 8, Here: true, Session: true, do: (*worker).readShared},
+	{Name: "kinds/permit", Weight: 8, Here: true, Session: true, do: (*worker).permit},
+	{Name: "kinds/several", Weight: 6, Here: true, Session: true, do: (*worker).several},
+	{Name: "kinds/upstream", Weight: 3, Here: true, do: (*worker).lockUpstream},
+	{Name: "kinds/local", Weight: 6, Here: true, Session: true, do: (*worker).local},
+	{Name: "request/serve", Weight: 4, Here: true, Session: true, do: (*worker).serve},
+	{Name: "barrier/hold", Weight: 4, Here: true, Session: true, do: (*worker).holdBarrier},
+	{Name: "barrier/wait", Weight: 6, Here: true, do: (*worker).awaitBarrier},
+	{Name: "context/do", Weight: 6, Here: true, Session: true, do: (*worker).do},
+	{Name: "context/same handle", Weight: 3, Here: true, Session: true, do: (*worker).doAgain},
+	{Name: "context/lead", Weight: 4, Here: true, Session: true, do: (*worker).lead},
+	{Name: "election/campaign", Weight: 6, Session: true, do: (*worker).campaign},
+	{Name: "election/siblings", Weight: 2, Here: true, Session: true, do: (*worker).candidates},
+	{Name: "election/resume", Weight: 2, Session: true, do: (*worker).resume},
+	{Name: "election/leader", Weight: 1, Session: true, do: (*worker).leader},
+	{Name: "transaction/append", Weight: 6, do: (*worker).appendTo},
+	{Name: "transaction/update", Weight: 4, do: (*worker).update},
+	{Name: "transaction/remove", Weight: 3, do: (*worker).remove},
+	{Name: "transaction/read", Weight: 4, do: (*worker).read},
+	{Name: "transaction/weak", Weight: 1, do: (*worker).weak},
+	{Name: "range/read", Weight: 4, Here: true, do: (*worker).readRange},
+	{Name: "range/update", Weight: 6, Here: true, do: (*worker).updateRange},
+	{Name: "range/first", Weight: 3, Here: true, do: (*worker).first},
+	{Name: "range/remove", Weight: 3, Here: true, do: (*worker).removeRange},
+	{Name: "range/weak", Weight: 1, Here: true, do: (*worker).weakRange},
+	{Name: "range/wait", Weight: 3, Here: true, do: (*worker).awaitChange},
+}
+
+// kindsFor returns the kinds that a package can do.
+func kindsFor(lib library.Library, kinds []Kind) []Kind {
+	return slices.DeleteFunc(slices.Clone(kinds), func(k Kind) bool { return k.Here && lib.Name != library.Here.Name })
+}
+
+// Resident is work that goes on as long as the run does.
+type Resident struct {
+	Name  string // "group/name"
+	Here  bool   // upstream's package can't do it
+	Few   bool   // not every node does it
+	Leads bool   // it calls RunLeader again and again
+	do    func(w *worker, ctx context.Context)
+}
+
+// Background lists all of them.
+var Background = []Resident{
+	{Name: "election/observe", Few: true, do: (*worker).observe},
+	{Name: "election/leaders", Here: true, Few: true, do: (*worker).leaders},
+	{Name: "barrier/meet", Here: true, do: (*worker).meet},
+	{Name: "context/run leader", Here: true, Few: true, Leads: true, do: (*worker).runLeader},
+	{Name: "range/sleep", Here: true, Few: true, do: (*worker).sleep},
+}
+
+// Group returns a function that selects the work of a group.
+func Group(name string) func(work string) bool {
+	return func(work string) bool { return strings.HasPrefix(work, name+"/") }
+}
+
+// drawKind draws by weight.
+func drawKind(rnd *rand.Rand, kinds []Kind) Kind {
+	sum := 0
+	for _, k := range kinds {
+		sum += k.Weight
+	}
+	n := rnd.IntN(sum)
+	for _, k := range kinds {
+		if n -= k.Weight; n < 0 {
+			return k
+		}
+	}
+	panic("workload: no kind drawn")
+}

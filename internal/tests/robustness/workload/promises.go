@@ -1,0 +1,148 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/tests/robustness/history"
+)
+
+// This file checks each call when it has returned. Most checks are only for this package.
+
+// acquiring lists the operations that return when the session owns.
+var acquiring = []string{
+	"Lock", "TryLock", "Campaign", "RLock", "TryRLock", "Acquire", "TryAcquire", "Lock of all", "TryLock all",
+	"LocalMutex.Lock", "LocalMutex.TryLock",
+}
+
+// single lists the operations that cost one call to etcd.
+var single = []string{
+	"Unlock", "Resign", "Proclaim", "Proclaim, resumed", "RUnlock", "Release", "Unlock of all", "NewSession", "Close",
+}
+
+// unrepeated lists those of them whose call is not sent again over the other connection.
+var unrepeated = []string{"Proclaim", "Proclaim, resumed", "NewSession"}
+
+// idempotent lists the operations that may be carried out twice, so the package can retry until it knows the outcome.
+var idempotent = []string{"Enter", "Leave", "Barrier.Wait"}
+
+// checkCall checks a call that has returned. Its session was lost at the given time, 0 if it lives.
+func (w *worker) checkCall(c call, r history.Call, lost time.Duration, err error) {
+	if e := new(rpctypes.EtcdError); errors.As(err, e) && e.Code() == codes.InvalidArgument {
+		w.violate("request", "etcd rejects what %s of %q has sent: %v", c.op, c.name, err)
+	}
+	if !w.here() {
+		return
+	}
+	if slices.Contains(acquiring, c.op) && lost != 0 {
+		w.checkAfterLoss(c, r, lost, err)
+	}
+	if errors.Is(err, concurrency.ErrCommitUnknown) && slices.Contains(idempotent, c.op) {
+		w.violate("error", "%s of %q, which may be repeated, returned %q", c.op, c.name, err)
+	}
+	switch {
+	case slices.Contains(single, c.op):
+		w.checkCost(c, r)
+	case strings.HasPrefix(c.op, "Try"):
+		w.checkTry(c, r)
+	}
+	w.checkLossError(c, r, err)
+}
+
+// checkAfterLoss checks that an acquisition ends with the loss of its session. That takes no call to a server, but a moment
+// for the clean-up.
+func (w *worker) checkAfterLoss(c call, r history.Call, lost time.Duration, err error) {
+	late := r.Return - lost
+	if late > time.Second+w.Plan.Slack {
+		w.violate("wait", "%s of %q returned %v after the loss of its session", c.op, c.name, late)
+	}
+	if err == nil && late > w.Plan.Slack {
+		w.violate("handle", "%s of %q succeeded %v after the loss of its session", c.op, c.name, late)
+	}
+}
+
+// checkCost checks that an operation that costs one call took one round trip. If one of two connections was silent,
+// the call was sent again after a third of the TTL, except for those that are made once.
+func (w *worker) checkCost(c call, r history.Call) {
+	w.ifUndisturbed(Span{r.Call, r.Return}, func(trip, silent time.Duration) {
+		bound := trip + watchSync
+		if silent > 0 {
+			bound += silent/3 + trip
+		}
+		switch {
+		case c.op == "NewSession" && r.Error != "": // the safety margin left it less than a round trip to live
+			return
+		case c.op == "NewSession": // after a slow grant it also renews, every third of its life
+			bound += w.Plan.LongestTTL()
+		}
+		if took := r.Return - r.Call; took > bound && (silent == 0 || !slices.Contains(unrepeated, c.op)) {
+			w.violateAt("cost", r.Return, "%s of %q, which costs one call, took %v without a fault, with round trips of up to %v",
+				c.op, c.name, took, trip)
+		}
+	})
+}
+
+// checkTry checks that an attempt to acquire has not waited. It may find a key of its own session that is being
+// deleted, and help with that.
+func (w *worker) checkTry(c call, r history.Call) {
+	w.ifUndisturbed(Span{r.Call, r.Return}, func(trip, silent time.Duration) {
+		if took := r.Return - r.Call; took > 4*handoverTrips*trip+watchSync+silent+time.Second {
+			w.violateAt("cost", r.Return, "%s of %q took %v without a fault, with round trips of up to %v", c.op, c.name, took, trip)
+		}
+	})
+}
+
+// ifUndisturbed runs a check at the end of the run, when all faults are known, unless one has affected the node in a span.
+func (n *Node) ifUndisturbed(during Span, check func(trip, silent time.Duration)) {
+	n.Run.mu.Lock()
+	defer n.Run.mu.Unlock()
+	n.deferred = append(n.deferred, func() {
+		if trip, silent, ok := n.unaffected(during); ok {
+			check(trip, silent)
+		}
+	})
+}
+
+// checkLossError checks an error that reports a loss while Session.Ctx lives.
+func (w *worker) checkLossError(c call, r history.Call, err error) {
+	if s := w.session; s == nil || c.lease != s.lease || s.Ctx().Err() != nil {
+		return
+	}
+	if errors.Is(err, rpctypes.ErrLeaseNotFound) {
+		w.violate("loss", "%s of %q returned %q while Session.Ctx lives", c.op, c.name, err)
+	}
+	if !errors.Is(err, w.lib.ErrSessionExpired) {
+		return
+	}
+	// When the call finds its key deleted, it asks for the lease, which takes a round trip and ends the session. If its
+	// context has ended, it does not wait for the answer. After that it takes a moment for the clean-up.
+	if gone := w.revocationOf(int64(c.lease)).done; gone != 0 && r.Ended == 0 && !w.session.revived(w.Now(), gone) {
+		w.ifUndisturbed(Span{gone, r.Return}, func(trip, silent time.Duration) {
+			if silent == 0 && r.Return-gone > trip+time.Second {
+				w.violateAt("loss", r.Return, "%s of %q returned %q while Session.Ctx lived, %v after the lease was revoked",
+					c.op, c.name, err, r.Return-gone)
+			}
+		})
+	}
+	if !slices.ContainsFunc(w.Plan.Actions, func(a Action) bool { return a.deletesKeys }) {
+		w.violate("loss", "%s of %q returned %q while the session lives, and nobody deletes keys", c.op, c.name, err)
+	}
+}
+
+// checkReleased checks the context of an ownership that was not lost before its release. It may be nil.
+func (w *worker) checkReleased(op, name string, ctx context.Context) {
+	switch {
+	case !w.here() || ctx == nil:
+	case ctx.Err() == nil:
+		w.violate("handle", "the context of %q lives after %s", name, op)
+	case w.Plan.exact() && errors.Is(context.Cause(ctx), w.lib.ErrSessionExpired):
+		w.violate("loss", "the context of %q, which %s has ended, reports a loss: %v", name, op, context.Cause(ctx))
+	}
+}

@@ -1,0 +1,180 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/tests/library"
+	"example.com/etcd/concurrency/internal/tests/robustness/history"
+)
+
+// session is a session with what the checks need to know.
+type session struct {
+	library.Session
+	lease   clientv3.LeaseID
+	since   time.Duration // when it had been opened
+	ttl     time.Duration // as asked for
+	life    time.Duration // the TTL without the safety margin
+	left    chan struct{} // closed before its owner closes or orphans it
+	adopted bool          // it was opened on an existing lease
+
+	mu     sync.Mutex      // guards inside
+	inside map[string]bool // names of the locks that a goroutine holds exclusively within the session
+}
+
+// reopen makes sure that the worker has an open session.
+func (w *worker) reopen(ctx context.Context) bool {
+	if w.session != nil && !closed(w.session.Done()) {
+		return true
+	}
+	w.closeSession()
+	ttl := pick(w.rnd, w.Plan.TTLs)
+	o := library.SessionOptions{TTL: ttl}
+	if w.Plan.Margins && w.here() && w.rnd.IntN(2) == 0 {
+		o.Margin = between(w.rnd, time.Millisecond, time.Duration(ttl)*time.Second/2)
+	}
+	w.session = w.open(ctx, o)
+	return w.session != nil
+}
+
+// open opens a session, and returns nil if that fails.
+func (w *worker) open(ctx context.Context, o library.SessionOptions) *session {
+	ttl := time.Duration(o.TTL) * time.Second
+	longest := 2*ttl + time.Second // for the grant, a renewal, and the revocation after a failure
+	if o.Lease != 0 {
+		ttl = time.Minute // the package's default
+		longest = ttl + w.Plan.LongestTTL()
+	}
+	var s library.Session
+	// NewSession is not given the context, so its end does not end the call.
+	err := w.call(context.WithoutCancel(ctx), call{op: "NewSession", due: longest}, func(context.Context) (err error) {
+		s, err = w.lib.Open(w.client, o)
+		return err
+	})
+	if err != nil {
+		return nil
+	}
+	if t, ok := s.(interface{ TTL() time.Duration }); ok {
+		ttl = t.TTL()
+	}
+	opened := &session{
+		Session: s, lease: s.Lease(), since: w.Now(), ttl: ttl, life: ttl - o.Margin,
+		left: make(chan struct{}), adopted: o.Lease != 0, inside: map[string]bool{},
+	}
+	go w.checkEnd(opened)
+	return opened
+}
+
+// revived reports whether a renewal was answered that was sent after the lease had been revoked. Then a grant that was sent
+// again came late, and brought the lease back.
+func (s *session) revived(now, revoked time.Duration) bool {
+	t, ok := s.Session.(library.Timed)
+	return ok && now+time.Until(t.Deadline())-s.life > revoked
+}
+
+// checkEnd waits for the end of a session, and checks whether it had to come.
+func (w *worker) checkEnd(s *session) {
+	select {
+	case <-s.left:
+		return
+	case <-s.Done():
+	}
+	if closed(s.left) || !w.here() {
+		return
+	}
+	now, r := w.Now(), w.revocationOf(int64(s.lease))
+	switch {
+	case r.done != 0:
+		if s.revived(now, r.done) {
+			return
+		}
+		known := Span{max(r.done, s.since), now}
+		report := func() {
+			w.violateAt("loss", now, "a session with a TTL of %v was lost %v after its lease was revoked, and %v after it was opened",
+				s.ttl, now-r.done, now-s.since)
+		}
+		if known.Length() > s.ttl+w.Plan.Slack {
+			report()
+			break
+		}
+		w.ifUndisturbed(known, func(trip, silent time.Duration) {
+			if known.Length() > s.life/3+handoverTrips*trip+silent { // the answer to the next renewal shows it
+				report()
+			}
+		})
+	case r.ordered == 0: // else the lease may have been revoked
+		w.Run.mu.Lock()
+		w.endings = append(w.endings, ending{w.Node, now, s})
+		w.Run.mu.Unlock()
+	}
+	if cause := context.Cause(s.Ctx()); !errors.Is(cause, concurrency.ErrSessionExpired) {
+		w.violate("loss", "a session was lost with the cause %v", cause)
+	}
+	if r.ordered == 0 {
+		w.checkMargin(s)
+	}
+}
+
+// checkMargin checks that the lease of a session that has just ended may live for the safety margin.
+func (w *worker) checkMargin(s *session) {
+	margin := s.ttl - s.life
+	if margin == 0 {
+		return
+	}
+	if left, ok := w.LeaseTTL(s.lease); ok && left+time.Second <= margin { // left is rounded down
+		w.violate("margin", "a session was lost %v before its lease could end, and has a safety margin of %v", left, margin)
+	}
+}
+
+// ending is the loss of a session whose lease nobody revoked.
+type ending struct {
+	*Node
+	at      time.Duration
+	session *session
+}
+
+// unfoundedLosses finds sessions that were lost although no fault had hindered renewals for as long as a session lives after
+// one.
+func (r *Run) unfoundedLosses() (found []history.Violation) {
+	for _, e := range r.endings {
+		s, last := e.session, Span{max(e.at-e.session.life, 0), e.at}
+		// A lease that was taken over may expire before the first renewal is answered, above all if connections fail.
+		open := Span{s.since, e.at}
+		troubled := r.Plan.Mild && (e.halfSilent(open) || !e.undisturbed(open))
+		if s.adopted && open.Length() < s.life && (troubled || open.Length() <= 3*e.LongestRoundTrip(last)+watchSync) {
+			continue
+		}
+		if e.renewable(last, s.life*55/100) {
+			found = append(found, violation(e.lib.Name, "session", e.at,
+				"%v: a session with %v to live, lease %x, was lost although no renewal was hindered in that time",
+				e.who, s.life, int64(s.lease)))
+		}
+	}
+	return found
+}
+
+// closeSession closes the session of the worker, if there is one.
+func (w *worker) closeSession() {
+	if s := w.session; s != nil {
+		w.session = nil
+		w.close(s)
+	}
+}
+
+func (w *worker) close(s *session) {
+	s.leave()
+	c := call{op: "Close", lease: s.lease, due: s.ttl}
+	_ = w.call(context.Background(), c, func(context.Context) error { return s.Close() })
+}
+
+// leave records that the worker itself ends the session.
+func (s *session) leave() {
+	if !closed(s.left) {
+		close(s.left)
+	}
+}

@@ -1,0 +1,181 @@
+package workload
+
+import (
+	"context"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	upstream "go.etcd.io/etcd/client/v3/concurrency"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/tests/library"
+	"example.com/etcd/concurrency/internal/tests/robustness/history"
+)
+
+// An RWMutex, a Semaphore, a MultiMutex and a Mutex of the same name use the same queue.
+
+// turn describes a handle of one of these kinds, and how to acquire and release by it.
+type turn struct {
+	handle interface {
+		handle
+		library.Owned
+		library.Doer
+		Rev() int64
+	}
+	lock, try, unlock string // the names of the operations
+	acquire, ifFree   func(context.Context) error
+	release           func(context.Context) error
+	guard             func() clientv3.Cmp // nil if others may own at the same time
+	kind              string              // see history.Hold
+	most              int
+	also              []string // further names
+}
+
+func bare(s *session) *concurrency.Session { return s.Session.(library.Bare).Bare() }
+
+// write holds an RWMutex for writing.
+func (w *worker) write(ctx context.Context) {
+	name := w.anyLock()
+	m := concurrency.NewRWMutex(bare(w.session), name)
+	w.takeTurns(ctx, name, turn{
+		handle: m, lock: "Lock", try: "TryLock", unlock: "Unlock",
+		acquire: m.Lock, ifFree: m.TryLock, release: m.Unlock, guard: m.IsOwner,
+	})
+}
+
+// reader is an RWMutex that is held for reading.
+type reader struct{ *concurrency.RWMutex }
+
+func (r reader) Do(ctx context.Context, f func(context.Context) error) error { return r.RDo(ctx, f) }
+
+// readShared holds an RWMutex for reading.
+func (w *worker) readShared(ctx context.Context) {
+	name := w.anyLock()
+	m := concurrency.NewRWMutex(bare(w.session), name)
+	w.takeTurns(ctx, name, turn{
+		handle: reader{m}, lock: "RLock", try: "TryRLock", unlock: "RUnlock",
+		acquire: m.RLock, ifFree: m.TryRLock, release: m.RUnlock, kind: "r",
+	})
+}
+
+// permits returns how many permits a lock has as a semaphore.
+func permits(name string) int { return 2 + int(name[len(name)-1]-'0') }
+
+// permit holds a permit of a Semaphore.
+func (w *worker) permit(ctx context.Context) {
+	name := w.anyLock()
+	s := concurrency.NewSemaphore(bare(w.session), name, permits(name))
+	w.takeTurns(ctx, name, turn{
+		handle: s, lock: "Acquire", try: "TryAcquire", unlock: "Release",
+		acquire: s.Acquire, ifFree: s.TryAcquire, release: s.Release, kind: "p", most: permits(name),
+	})
+}
+
+// multi is a MultiMutex with one of its keys.
+type multi struct{ *concurrency.MultiMutex }
+
+func (m multi) Key() string {
+	if keys := m.Keys(); len(keys) > 0 {
+		return keys[0]
+	}
+	return ""
+}
+
+// several holds several locks at once, in any order.
+func (w *worker) several(ctx context.Context) {
+	var names []string
+	for _, i := range w.rnd.Perm(w.Plan.Locks)[:1+w.rnd.IntN(w.Plan.Locks)] {
+		names = append(names, w.lock(i))
+	}
+	m := concurrency.NewMultiMutex(bare(w.session), names...)
+	w.takeTurns(ctx, names[0], turn{
+		handle: multi{m}, lock: "Lock of all", try: "TryLock all", unlock: "Unlock of all",
+		acquire: m.Lock, ifFree: m.TryLock, release: m.Unlock,
+		guard: func() clientv3.Cmp { return m.IsOwner()[0] }, also: names[1:],
+	})
+}
+
+// takeTurns takes, holds and releases, once or several times, by the methods of the handle or by its Do.
+func (w *worker) takeTurns(ctx context.Context, name string, t turn) {
+	s := w.session
+	for range 1 + w.rnd.IntN(3) {
+		var err error
+		switch w.rnd.IntN(3) {
+		case 0:
+			err = w.callTurn(ctx, s, name, t, "Do", func(ctx context.Context) error {
+				return t.handle.Do(ctx, func(ctx context.Context) error {
+					w.hold(ctx, w.owningTurn(s, name, t).within(ctx, s.ttl))
+					return nil
+				})
+			})
+		case 1:
+			err = w.holdTurn(ctx, s, name, t, t.try, t.ifFree)
+		default:
+			err = w.holdTurn(ctx, s, name, t, t.lock, t.acquire)
+		}
+		if err != nil && w.rnd.IntN(2) == 0 || closed(w.resting) || w.session != s || !Pause(ctx, w.think()/4) {
+			return
+		}
+	}
+}
+
+func (w *worker) holdTurn(
+	ctx context.Context, s *session, name string, t turn, op string, acquire func(context.Context) error,
+) error {
+	if err := w.callTurn(ctx, s, name, t, op, acquire); err != nil {
+		return err
+	}
+	owned := w.hold(ctx, w.owningTurn(s, name, t))
+	err := w.callTurn(ctx, s, name, t, t.unlock, t.release)
+	w.checkReleased(t.unlock, name, owned)
+	return err
+}
+
+// callTurn makes a call that uses the keys of the session in the queues of all names.
+func (w *worker) callTurn(
+	ctx context.Context, s *session, name string, t turn, op string, f func(context.Context) error,
+) error {
+	began := w.Now()
+	err := w.call(ctx, call{op: op, name: name, lease: s.lease, limit: w.patience()}, f)
+	for _, other := range t.also {
+		r := history.Call{Who: w.who, Op: history.Beside, Name: other, Lease: int64(s.lease), Call: began, Return: w.Now()}
+		if err != nil {
+			r.Error = err.Error()
+		}
+		w.rec.Add(history.Record{Call: &r})
+	}
+	return err
+}
+
+// owningTurn returns an ownership by the handle. Owners that share a lock write nothing, because their tokens are not ordered.
+func (w *worker) owningTurn(s *session, name string, t turn) ownership {
+	var guard clientv3.Cmp
+	if t.guard != nil {
+		guard = t.guard()
+	}
+	o := w.owning(s, name, t.handle.Rev(), guard, t.handle)
+	o.Kind, o.Most, o.also = t.kind, t.most, t.also
+	return o
+}
+
+// lockUpstream acquires a lock with upstream's package, to compete with this one, and checks nothing. If the session can't be
+// closed, its lease expires after a TTL.
+func (w *worker) lockUpstream(ctx context.Context) {
+	ttl := w.Plan.ShortestTTL()
+	limit, length, name := between(w.rnd, time.Millisecond, ttl), w.holdTime(), w.anyLock()
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	go func() {
+		defer cancel()
+		s, err := upstream.NewSession(w.client, upstream.WithTTL(int(ttl/time.Second)), upstream.WithContext(ctx))
+		if err != nil {
+			return
+		}
+		m := upstream.NewMutex(s, name)
+		if m.Lock(ctx) == nil {
+			Pause(ctx, length)
+			_ = m.Unlock(ctx)
+		}
+		_ = s.Close()
+	}()
+	<-ctx.Done()
+}
