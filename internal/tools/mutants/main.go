@@ -1,7 +1,7 @@
 // Command mutants takes rules out of the packages, one at a time, and runs what is expected to notice. It runs in the root
 // of the tree, which it does not change.
 //
-// testdata/mutants.txt contains the mutants. Each has a name, the rule that it takes out, an edit of a function, and what
+// testdata/mutants contains the mutants. Each has a name, the rule that it takes out, an edit of a function, and what
 // notices it: the tests of a package that match an expression, a world of internal/tests/robustness/sim ("any" for all), or
 // internal/tests/robustness/chaos.
 //
@@ -53,7 +53,7 @@ type mutant struct {
 type detector struct{ kind, what string }
 
 func main() {
-	file := flag.String("file", "testdata/mutants.txt", "the `file` with the mutants")
+	file := flag.String("file", "testdata/mutants/*.txt", "the `pattern` of the files with the mutants")
 	only := flag.String("only", "", "run only mutants whose names match the `regexp`")
 	check := flag.Bool("check", false, "only check that all edits apply, and that the tests exist")
 	parallel := flag.Int("parallel", 2, "how many mutants to run at a time")
@@ -66,18 +66,34 @@ func main() {
 	}
 }
 
-func run(ctx context.Context, file, only string, check bool, parallel int) error {
-	text, err := os.ReadFile(file)
+// load returns the mutants in the files that match the pattern.
+func load(pattern string) (all []mutant, err error) {
+	files, err := filepath.Glob(pattern)
+	if len(files) == 0 {
+		return nil, cmp.Or(err, fmt.Errorf("no file matches %s", pattern))
+	}
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			return nil, err
+		}
+		mutants, err := parse(string(text))
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", file, err)
+		}
+		all = append(all, mutants...)
+	}
+	return all, nil
+}
+
+func run(ctx context.Context, files, only string, check bool, parallel int) error {
+	all, err := load(files)
 	if err != nil {
 		return err
 	}
 	wanted, err := regexp.Compile(only)
 	if err != nil {
 		return err
-	}
-	all, err := parse(string(text))
-	if err != nil {
-		return fmt.Errorf("%s: %w", file, err)
 	}
 	all = slices.DeleteFunc(all, func(m mutant) bool { return !wanted.MatchString(m.name) })
 	changed, err := overlay(all)
