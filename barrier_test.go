@@ -175,7 +175,7 @@ func (y *yard) slowToBeginTheNextRound() {
 	y.blocked(calls[3:]...)
 	slow := all[5].faults.Hold(fault.Txn, 1)
 	y.returned(all[0].leave(ctx), all[1].leave(ctx), all[2].leave(ctx))
-	ended(y.t, slow.Reached(), "he is about to begin it")
+	requireClosed(y.t, slow.Reached(), "he is about to begin it")
 	y.blocked(calls[3:]...)
 	slow.Open()
 	y.returned(calls[3:6]...)
@@ -192,7 +192,7 @@ func (y *yard) quickAndSlow() {
 	y.returned(all[0].enter(ctx), all[1].enter(ctx), all[2].enter(ctx))
 	slow := all[0].faults.Hold(fault.Get, 1) // the read of the slow one, after it has left
 	one := all[0].leave(ctx)
-	ended(y.t, slow.Reached(), "the slow one has left, and is about to look")
+	requireClosed(y.t, slow.Reached(), "the slow one has left, and is about to look")
 	y.returned(all[1].leave(ctx), all[2].leave(ctx))
 	two, three := all[1].enter(ctx), all[2].enter(ctx)
 	y.waitKeys(all[1].client, 2)
@@ -303,7 +303,7 @@ func (y *yard) deadBeforeItOpensTheBarrier() {
 	y.waitKeys(all[0].client, 1)
 	opening := all[1].faults.Hold(fault.Txn, 2)
 	dead := all[1].enter(ctx)
-	ended(y.t, opening.Reached(), "it is about to open the barrier")
+	requireClosed(y.t, opening.Reached(), "it is about to open the barrier")
 	three := all[2].enter(ctx)
 	y.waitKeys(all[0].client, 3)
 	y.blocked(one, dead, three) // nobody else opens it
@@ -472,7 +472,7 @@ func TestDoubleBarrierBeginsARoundOnce(t *testing.T) {
 	etcdtest.WaitKeys(t, outside, name+"/waiters/", 1)
 	opening := f.Hold(fault.Txn, 3) // after the join, and a commit that the server refuses
 	two, second := enter(session(t, c))
-	ended(t, opening.Reached(), "it is about to open the barrier")
+	requireClosed(t, opening.Reached(), "it is about to open the barrier")
 	three, third := enter(session(t, outside))
 	etcdtest.WaitKeys(t, outside, name+"/waiters/", 3)
 	revoke(t, outside, dies)

@@ -151,11 +151,11 @@ func TestCleanUpLeavesALaterAcquisitionAlone(t *testing.T) {
 	call := l.waiting(t, short, l.mutex, 2)
 	removal := l.faults.Hold(fault.Txn, 1)
 	cancel()
-	ended(t, removal.Reached(), "the clean-up")
+	requireClosed(t, removal.Reached(), "the clean-up")
 	require.Equal(t, context.Canceled, call.Wait(t))
 	begun := watchBegins(l.faults, 1)
 	again := etcdtest.Go(func() error { return l.mutex.Lock(ctx) })
-	ended(t, begun, "it waits")
+	requireClosed(t, begun, "it waits")
 	removal.Open()
 	for _, kv := range etcdtest.WaitKeys(t, l.outside, l.name+"/", 2)[:1] {
 		l.delete(t, string(kv.Key))

@@ -67,7 +67,7 @@ func TestLockEndsAtOnceIfPermissionIsDenied(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	own := etcdtest.New(t)
-	c := guest(t, own, "mine/")
+	c := restrictedClient(t, own, "mine/")
 	s := session(t, c)
 	for _, lock := range []func(context.Context) error{
 		concurrency.NewMutex(s, "theirs").Lock, concurrency.NewMutex(s, "theirs").TryLock,
@@ -293,7 +293,7 @@ func TestSilentMemberAndLeaders(t *testing.T) {
 	t.Run("Leaders tells that nobody leads", func(t *testing.T) {
 		t.Parallel()
 		l := newLinks(t)
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		b.wins(t, b.election, "leader")
 		e := concurrency.NewElection(session(t, l.client, concurrency.WithTTL(far)), b.name)
 		first, seen, vacant := make(chan struct{}), make(chan struct{}), make(chan struct{})
@@ -313,9 +313,9 @@ func TestSilentMemberAndLeaders(t *testing.T) {
 			}
 			return nil
 		})
-		ended(t, first, "the leader")
+		requireClosed(t, first, "the leader")
 		require.NoError(t, b.election.Proclaim(t.Context(), "proclaimed"))
-		ended(t, seen, "its new value")
+		requireClosed(t, seen, "its new value")
 		l.silence(t)
 		require.NoError(t, b.election.Resign(t.Context()))
 		hears(t, vacant, "the leader of before is believed in")

@@ -27,7 +27,7 @@ func TestNewElection(t *testing.T) {
 	ctx := t.Context()
 	t.Run("its keys lie under the name and a slash", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		b.wins(t, b.election, "v")
 		require.Equal(t, fmt.Sprintf("%s/%x", b.name, b.session.Lease()), b.election.Key())
 		b.leads(t, b.election, "v")
@@ -42,7 +42,7 @@ func TestNewElection(t *testing.T) {
 	})
 	t.Run("makes no call", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		b.faults.Reset()
 		b.handle()
 		require.Equal(t, "no calls", b.faults.String())
@@ -67,7 +67,7 @@ func TestNewElection(t *testing.T) {
 func TestElectionCampaignMakesACandidateWithTheValue(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.rival(t), "first")
 	call := b.waits(t, ctx, b.election, "second", 2)
 	kv := b.waitKeys(t, 2)[1]
@@ -80,7 +80,7 @@ func TestElectionCampaignMakesACandidateWithTheValue(t *testing.T) {
 func TestElectionCandidatesLeadInTheOrderInWhichTheyCame(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	candidates := []*concurrency.Election{b.election, b.rival(t), b.rival(t), b.rival(t)}
 	calls := make([]*etcdtest.Call, len(candidates))
 	for i, e := range candidates {
@@ -102,7 +102,7 @@ func TestElectionCandidatesLeadInTheOrderInWhichTheyCame(t *testing.T) {
 func TestElectionCampaignThatLeavesTheMiddleKeepsTheOrder(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	leader := b.rival(t)
 	b.wins(t, leader, "leader")
 	middle, cancel := context.WithCancel(ctx)
@@ -121,7 +121,7 @@ func TestElectionCampaignThatLeavesTheMiddleKeepsTheOrder(t *testing.T) {
 func TestElectionCampaignLedAtTheRevisionOfItsHeader(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	leader := b.rival(t)
 	b.wins(t, leader, "leader")
 	call := b.waits(t, ctx, b.election, "next", 2)
@@ -135,7 +135,7 @@ func TestElectionCampaignLedAtTheRevisionOfItsHeader(t *testing.T) {
 func TestElectionCampaignRetriesAfterTransientErrors(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.faults.Refuse(fault.Txn, 2, codes.Unavailable, "etcdserver: leader changed")
 	b.faults.LoseAnswer(fault.Txn, 3, nil)
 	b.wins(t, b.election, "v")
@@ -146,7 +146,7 @@ func TestElectionCampaignRetriesAfterTransientErrors(t *testing.T) {
 func TestElectionCampaignAgainByALeaderChangesTheValueAlone(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "old")
 	rev, header := b.election.Rev(), b.election.Header()
 	call := b.waits(t, ctx, b.rival(t), "rival", 2)
@@ -164,7 +164,7 @@ func TestElectionCampaignAgainByALeaderChangesTheValueAlone(t *testing.T) {
 func TestElectionCampaignAgainByOneThatWaitsChangesTheValueAlone(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	leader := b.rival(t)
 	b.wins(t, leader, "leader")
 	first := b.waits(t, ctx, b.election, "old", 2)
@@ -182,7 +182,7 @@ func TestElectionCampaignAgainByOneThatWaitsChangesTheValueAlone(t *testing.T) {
 
 func TestElectionCampaignAgainWithTheSameValueWritesNothing(t *testing.T) {
 	t.Parallel()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "same")
 	b.wins(t, b.election, "same")
 	require.EqualValues(t, 1, b.head(t, 0).Version)
@@ -191,7 +191,7 @@ func TestElectionCampaignAgainWithTheSameValueWritesNothing(t *testing.T) {
 func TestElectionCampaignAgainThatFailsEndsNoLeadership(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "old")
 	require.Equal(t, context.Canceled, b.election.Campaign(cancelled(), "new"))
 	b.leads(t, b.election, "old")
@@ -199,7 +199,7 @@ func TestElectionCampaignAgainThatFailsEndsNoLeadership(t *testing.T) {
 	gate := b.faults.HoldAnswer(fault.Txn, 2)
 	under, cancel := context.WithCancel(ctx)
 	call := etcdtest.Go(func() error { return b.election.Campaign(under, "new") })
-	ended(t, gate.Reached(), "the call that gives the key its value is answered")
+	requireClosed(t, gate.Reached(), "the call that gives the key its value is answered")
 	cancel()
 	require.Equal(t, context.Canceled, call.Wait(t))
 	b.leads(t, b.election, "new") // it was carried out
@@ -210,7 +210,7 @@ func TestElectionCampaignAgainThatFailsEndsNoLeadership(t *testing.T) {
 func TestElectionCampaignAgainThatFailsEndsNoResumedLeadership(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "old")
 	s := session(t, b.outside, concurrency.WithLease(b.session.Lease()))
 	e := concurrency.ResumeElection(s, b.name, b.election.Key(), b.election.Rev())
@@ -222,7 +222,7 @@ func TestElectionCampaignAgainThatFailsEndsNoResumedLeadership(t *testing.T) {
 func TestElectionCampaignAgainAfterAFailedResignDrawsANewTicket(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "old")
 	rev := b.election.Rev()
 	b.faults.Hold(fault.Txn, 1) // the deletion is never sent
@@ -239,7 +239,7 @@ func TestElectionCampaignAgainAfterAFailedResignDrawsANewTicket(t *testing.T) {
 // A write of Campaign's that comes late finds that somebody has written since.
 func TestElectionCampaignAgainComesLate(t *testing.T) {
 	t.Parallel()
-	b := &ballot{name: prefix(t), client: client(t), outside: client(t)}
+	b := &electionFixture{name: prefix(t), client: client(t), outside: client(t)}
 	kv := &late{KV: b.client.KV, err: rpctypes.ErrLeaderChanged}
 	b.client.KV = kv
 	b.faults = counted(t, b.client)
@@ -259,9 +259,9 @@ func TestElectionCampaignAgainComesLate(t *testing.T) {
 }
 
 // candidacy is a ballot whose election waits behind a leader.
-func candidacy(t *testing.T, ctx context.Context) (b *ballot, leader *concurrency.Election, call *etcdtest.Call) {
+func candidacy(t *testing.T, ctx context.Context) (b *electionFixture, leader *concurrency.Election, call *etcdtest.Call) {
 	t.Helper()
-	b = newBallot(t, server(t))
+	b = newElectionFixture(t, server(t))
 	leader = b.rival(t)
 	b.wins(t, leader, "leader")
 	return b, leader, b.waits(t, ctx, b.election, "waits", 2)
@@ -308,7 +308,7 @@ func TestElectionCampaignFailsWhenItsLeaseIsRevoked(t *testing.T) {
 func TestElectionCampaignFailsWhenItsLeaseWasGoneBefore(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	require.NoError(t, b.session.Close())
 	require.Equal(t, rpctypes.ErrLeaseNotFound, b.election.Campaign(ctx, "v"))
 
@@ -322,12 +322,12 @@ func TestElectionCampaignFailsWhenItsLeaseWasGoneBefore(t *testing.T) {
 func TestElectionCampaignFailsWithAPermanentErrorAndWithdraws(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, etcdtest.New(t)) // without other writes, which cause additional reads
+	b := newElectionFixture(t, etcdtest.New(t)) // without other writes, which cause additional reads
 	leader := b.rival(t)
 	b.wins(t, leader, "leader")
 	gate := b.faults.BreakWatch(1, nil)
 	call := b.waits(t, ctx, b.election, "waits", 2)
-	ended(t, gate.Reached(), "the watch")
+	requireClosed(t, gate.Reached(), "the watch")
 	b.faults.Refuse(fault.Get, 1, codes.PermissionDenied, "etcdserver: permission denied")
 	gate.Open()
 	require.Equal(t, rpctypes.ErrPermissionDenied, call.Wait(t))
@@ -339,11 +339,11 @@ func TestElectionCampaignFailsWithAPermanentErrorAndWithdraws(t *testing.T) {
 func TestElectionCampaignFailsWithoutAnAnswerAndWithdraws(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	gate := b.faults.HoldAnswer(fault.Txn, 1)
 	under, cancel := context.WithCancel(ctx)
 	call := etcdtest.Go(func() error { return b.election.Campaign(under, "v") })
-	ended(t, gate.Reached(), "the key is put")
+	requireClosed(t, gate.Reached(), "the key is put")
 	b.waitKeys(t, 1)
 	cancel()
 	require.Equal(t, context.Canceled, call.Wait(t))
@@ -352,7 +352,7 @@ func TestElectionCampaignFailsWithoutAnAnswerAndWithdraws(t *testing.T) {
 
 func TestElectionCampaignOfALeaderWhoseKeyWasDeletedDrawsANewTicket(t *testing.T) {
 	t.Parallel()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "v")
 	rev := b.election.Rev()
 	b.delete(t, b.election.Key())
@@ -363,7 +363,7 @@ func TestElectionCampaignOfALeaderWhoseKeyWasDeletedDrawsANewTicket(t *testing.T
 func TestElectionCampaignFailsIfALeaderWaitsAgainAndLosesItsKey(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "v")
 	rival := b.rival(t)
 	rivals := b.waits(t, ctx, rival, "rival", 2)
@@ -379,7 +379,7 @@ func TestElectionCampaignFailsIfALeaderWaitsAgainAndLosesItsKey(t *testing.T) {
 // The figures are exact, on a server on which nothing else happens.
 func TestElectionCosts(t *testing.T) {
 	t.Parallel()
-	ctx, b := t.Context(), newBallot(t, etcdtest.New(t))
+	ctx, b := t.Context(), newElectionFixture(t, etcdtest.New(t))
 	costs := func(what string, calls int, call func() error) {
 		t.Helper()
 		b.faults.Reset()
@@ -400,7 +400,7 @@ func TestElectionCosts(t *testing.T) {
 	costs("Campaign that waited for one leader", 1, func() error {
 		begun := watchBegins(b.faults, 1)
 		call := b.waits(t, ctx, b.election, "v", 2)
-		ended(t, begun, "the watch")
+		requireClosed(t, begun, "the watch")
 		require.NoError(t, leader.Resign(ctx))
 		return call.Wait(t)
 	})
@@ -409,7 +409,7 @@ func TestElectionCosts(t *testing.T) {
 func TestElectionProclaimGivesTheLeadersKeyANewValue(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "old")
 	require.NoError(t, b.election.Proclaim(ctx, "new"))
 	b.leads(t, b.election, "new")
@@ -419,7 +419,7 @@ func TestElectionProclaimGivesTheLeadersKeyANewValue(t *testing.T) {
 func TestElectionProclaimFailsBeforeAnyCampaign(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.faults.Reset()
 	require.Equal(t, concurrency.ErrElectionNotLeader, b.election.Proclaim(ctx, "v"))
 	require.Zero(t, b.faults.KV())
@@ -428,7 +428,7 @@ func TestElectionProclaimFailsBeforeAnyCampaign(t *testing.T) {
 func TestElectionProclaimFailsWhileTheCandidateWaits(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.rival(t), "leader")
 	b.waits(t, ctx, b.election, "waits", 2)
 	require.Equal(t, concurrency.ErrElectionNotLeader, b.election.Proclaim(ctx, "new"))
@@ -438,7 +438,7 @@ func TestElectionProclaimFailsWhileTheCandidateWaits(t *testing.T) {
 func TestElectionProclaimFailsEveryTimeAfterTheLossOfTheKey(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "v")
 	b.delete(t, b.election.Key())
 	for range 3 {
@@ -451,7 +451,7 @@ func TestElectionProclaimFailsEveryTimeAfterTheLossOfTheKey(t *testing.T) {
 func TestElectionProclaimFailsAfterTheLossOfTheLease(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "v")
 	revoke(t, b.outside, b.session)
 	require.Equal(t, concurrency.ErrElectionNotLeader, b.election.Proclaim(ctx, "new"))
@@ -461,7 +461,7 @@ func TestElectionProclaimFailsAfterTheLossOfTheLease(t *testing.T) {
 func TestElectionProclaimFailsWhenAnotherLifeOfTheKeyLeads(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "v")
 	b.delete(t, b.election.Key())
 	twin := b.handle()
@@ -473,7 +473,7 @@ func TestElectionProclaimFailsWhenAnotherLifeOfTheKeyLeads(t *testing.T) {
 func TestElectionProclaimWithAnEndedContextEndsNoLeadership(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "v")
 	require.Equal(t, context.Canceled, b.election.Proclaim(cancelled(), "new"))
 	expired, cancel := context.WithDeadline(ctx, time.Unix(0, 0))
@@ -485,7 +485,7 @@ func TestElectionProclaimWithAnEndedContextEndsNoLeadership(t *testing.T) {
 func TestElectionProclaimIsNotRepeated(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "v")
 	b.faults.Reset()
 	b.faults.LoseAnswer(fault.Txn, 1, nil)
@@ -501,7 +501,7 @@ func TestElectionProclaimIsNotRepeated(t *testing.T) {
 func TestElectionResignLetsTheNextCandidateLead(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "v")
 	next := b.rival(t)
 	call := b.waits(t, ctx, next, "next", 2)
@@ -517,7 +517,7 @@ func TestElectionResignLetsTheNextCandidateLead(t *testing.T) {
 func TestElectionResignOfAHandleThatDoesNotLead(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "v")
 	require.NoError(t, b.handle().Resign(ctx))
 	require.NoError(t, b.rival(t).Resign(ctx))
@@ -527,7 +527,7 @@ func TestElectionResignOfAHandleThatDoesNotLead(t *testing.T) {
 func TestElectionResignAfterTheLossDeletesNothing(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "v")
 	b.delete(t, b.election.Key())
 	twin := b.handle()
@@ -540,7 +540,7 @@ func TestElectionResignAfterTheLossDeletesNothing(t *testing.T) {
 func TestElectionResignAfterTheSessionIsClosed(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "v")
 	header := b.election.Header()
 	require.NoError(t, b.session.Close())
@@ -551,7 +551,7 @@ func TestElectionResignAfterTheSessionIsClosed(t *testing.T) {
 func TestElectionResignRepeatsOverTransientFaults(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "v")
 	b.faults.Reset()
 	b.faults.Refuse(fault.Txn, 2, codes.Unavailable, "etcdserver: leader changed")
@@ -564,7 +564,7 @@ func TestElectionResignRepeatsOverTransientFaults(t *testing.T) {
 func TestElectionResignThatWasGivenUpCanBeRepeated(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "v")
 	require.Equal(t, context.Canceled, b.election.Resign(cancelled()))
 	b.waitKeys(t, 0) // the deletion went on
@@ -574,7 +574,7 @@ func TestElectionResignThatWasGivenUpCanBeRepeated(t *testing.T) {
 	gate := b.faults.HoldAnswer(fault.Txn, 1)
 	under, cancel := context.WithCancel(ctx)
 	call := etcdtest.Go(func() error { return b.election.Resign(under) })
-	ended(t, gate.Reached(), "the deletion is answered")
+	requireClosed(t, gate.Reached(), "the deletion is answered")
 	cancel()
 	require.Equal(t, context.Canceled, call.Wait(t))
 	b.waitKeys(t, 0)
@@ -585,7 +585,7 @@ func TestElectionResignThatWasGivenUpCanBeRepeated(t *testing.T) {
 func TestElectionResignThatWasRefusedCanBeRepeated(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "v")
 	b.faults.Refuse(fault.Txn, 1, codes.PermissionDenied, "etcdserver: permission denied")
 	b.faults.Hold(fault.Txn, 2) // that of the clean-up
@@ -604,7 +604,7 @@ func TestElectionLeader(t *testing.T) {
 	ctx := t.Context()
 	t.Run("the leader's key and value, not a candidate's", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		leader := b.rival(t)
 		b.wins(t, leader, "leader")
 		b.waits(t, ctx, b.election, "waits", 2)
@@ -616,14 +616,14 @@ func TestElectionLeader(t *testing.T) {
 	})
 	t.Run("ErrElectionNoLeader without a leader", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		resp, err := b.election.Leader(ctx)
 		require.Equal(t, concurrency.ErrElectionNoLeader, err)
 		require.Nil(t, resp)
 	})
 	t.Run("other errors are ctx's and etcd's", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		_, err := b.election.Leader(cancelled())
 		require.Equal(t, context.Canceled, err)
 		b.faults.Refuse(fault.Get, 1, codes.PermissionDenied, "etcdserver: permission denied")
@@ -636,7 +636,7 @@ func TestElectionLeader(t *testing.T) {
 func TestLeaderIsTheOldestTicket(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "leader")
 	rival := b.rival(t)
 	call := b.waits(t, ctx, rival, "rival", 2)
@@ -661,7 +661,7 @@ func TestLeaderIsTheOldestTicket(t *testing.T) {
 
 func TestElectionHeader(t *testing.T) {
 	t.Parallel()
-	ctx, b := t.Context(), newBallot(t, server(t))
+	ctx, b := t.Context(), newElectionFixture(t, server(t))
 	require.Nil(t, b.election.Header())
 	rev := int64(0)
 	advances := func(what string, err error) {
@@ -688,7 +688,7 @@ func TestResumeElection(t *testing.T) {
 	ctx := t.Context()
 	t.Run("leads already, and makes no call", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		b.wins(t, b.election, "v")
 		b.faults.Reset()
 		e := concurrency.ResumeElection(b.session, b.name, b.election.Key(), b.election.Rev())
@@ -703,7 +703,7 @@ func TestResumeElection(t *testing.T) {
 	})
 	t.Run("in a process that was restarted and kept its lease", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		b.wins(t, b.election, "v")
 		call := b.waits(t, ctx, b.rival(t), "rival", 2)
 		b.session.Orphan()
@@ -718,7 +718,7 @@ func TestResumeElection(t *testing.T) {
 	})
 	t.Run("with a dead ticket, which the next Proclaim shows", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		b.wins(t, b.election, "v")
 		key, rev := b.election.Key(), b.election.Rev()
 		require.NoError(t, b.election.Resign(ctx))
@@ -731,7 +731,7 @@ func TestResumeElection(t *testing.T) {
 	})
 	t.Run("without a key or a revision does not lead", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		b.wins(t, b.election, "v")
 		for _, e := range []*concurrency.Election{
 			concurrency.ResumeElection(b.session, b.name, "", b.election.Rev()),
@@ -756,7 +756,7 @@ func TestResumeElectionName(t *testing.T) {
 		for _, key := range []string{"the leader's key", "no key"} {
 			t.Run(fmt.Sprintf("the name with %q added and %s", form, key), func(t *testing.T) {
 				t.Parallel()
-				b := newBallot(t, server(t))
+				b := newElectionFixture(t, server(t))
 				other := concurrency.NewElection(b.session, b.name+"-2")
 				b.wins(t, other, "other")
 				b.wins(t, b.election, "v")
@@ -861,7 +861,7 @@ func TestCtxEndsWhenAnotherHandleResigns(t *testing.T) {
 	ctx := h.Ctx()
 	sent := l.faults.Hold(fault.Txn, 1)
 	call := etcdtest.Go(func() error { return other.giveBack(t.Context()) })
-	ended(t, sent.Reached(), "the deletion is about to be sent")
+	requireClosed(t, sent.Reached(), "the deletion is about to be sent")
 	require.ErrorIs(t, cause(t, ctx), concurrency.ErrSessionExpired)
 	l.waitKeys(t, 1)
 	sent.Open()
@@ -870,7 +870,7 @@ func TestCtxEndsWhenAnotherHandleResigns(t *testing.T) {
 
 func TestElectionMethodsFromAnyGoroutine(t *testing.T) {
 	t.Parallel()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	observed := b.election.Observe(ctx)

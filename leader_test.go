@@ -246,7 +246,7 @@ func TestRunLeaderWhoseContextEndsReturnsWhenWorkHasAndTheNextIsIn(t *testing.T)
 	campaign := etcdtest.Go(func() error { return next.Campaign(t.Context(), "next") })
 	etcdtest.WaitKeys(t, r.outside, r.name+"/", 2)
 	r.cancel()
-	ended(t, stopping, "the end of the work's context")
+	requireClosed(t, stopping, "the end of the work's context")
 	require.True(t, r.call.Running())
 	require.True(t, campaign.Running())
 	etcdtest.WaitKeys(t, r.outside, r.name+"/", 2)
@@ -283,7 +283,7 @@ func TestRunLeaderThatCampaignsEndsWithItsContext(t *testing.T) {
 	l.held(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	call := etcdtest.Go(func() error {
-		return concurrency.RunLeader(ctx, l.client, l.name, "value", unled(t))
+		return concurrency.RunLeader(ctx, l.client, l.name, "value", mustNotLead(t))
 	})
 	l.waitKeys(t, 2)
 	lease := etcdtest.Keys(t, l.outside, l.name+"/")[1].Lease
@@ -298,7 +298,7 @@ func TestRunLeaderWithAnEndedContextLeavesNoLease(t *testing.T) {
 	own := etcdtest.New(t)
 	c := own.Client(t)
 	for range 50 {
-		require.Equal(t, context.Canceled, concurrency.RunLeader(cancelled(), c, prefix(t), "value", unled(t)))
+		require.Equal(t, context.Canceled, concurrency.RunLeader(cancelled(), c, prefix(t), "value", mustNotLead(t)))
 	}
 	etcdtest.WaitLeases(t, c, 0)
 }
@@ -311,7 +311,7 @@ func TestRunLeaderWhoseContextEndsWhileItOpensTheSessionLeavesNoLease(t *testing
 	for range 20 {
 		ctx, cancel := context.WithCancel(t.Context())
 		f.After(fault.Grant, 1, func(error) { cancel() })
-		require.Equal(t, context.Canceled, concurrency.RunLeader(ctx, c, prefix(t), "value", unled(t)))
+		require.Equal(t, context.Canceled, concurrency.RunLeader(ctx, c, prefix(t), "value", mustNotLead(t)))
 	}
 	etcdtest.WaitLeases(t, c, 0)
 }
@@ -331,7 +331,7 @@ func TestRunLeaderThatOpensEndsWithinASecondThoughNoServerAnswers(t *testing.T) 
 			f := counted(t, c)
 			ctx, cancel := context.WithCancel(t.Context())
 			call := etcdtest.Go(func() error {
-				return concurrency.RunLeader(ctx, c, prefix(t), "value", unled(t), opts...)
+				return concurrency.RunLeader(ctx, c, prefix(t), "value", mustNotLead(t), opts...)
 			})
 			etcdtest.Eventually(t, func() bool { return f.Count(fault.Grant) > 0 }, "it asks for a lease")
 			cancel()
@@ -366,7 +366,7 @@ func TestRunLeaderEndsWithItsClient(t *testing.T) {
 	r.client.Close()
 	require.Equal(t, concurrency.ErrClientClosed, cause(t, inner))
 	require.Equal(t, context.Canceled, r.call.Wait(t))
-	require.Equal(t, context.Canceled, concurrency.RunLeader(t.Context(), r.client, r.name, "value", unled(t)))
+	require.Equal(t, context.Canceled, concurrency.RunLeader(t.Context(), r.client, r.name, "value", mustNotLead(t)))
 }
 
 func TestRunLeaderThatCampaignsEndsWithItsClient(t *testing.T) {
@@ -374,7 +374,7 @@ func TestRunLeaderThatCampaignsEndsWithItsClient(t *testing.T) {
 	l := newLockTest(t)
 	l.held(t)
 	call := etcdtest.Go(func() error {
-		return concurrency.RunLeader(t.Context(), l.client, l.name, "value", unled(t))
+		return concurrency.RunLeader(t.Context(), l.client, l.name, "value", mustNotLead(t))
 	})
 	l.waitKeys(t, 2)
 	revokedAtEnd(t, l.outside, clientv3.LeaseID(etcdtest.Keys(t, l.outside, l.name+"/")[1].Lease))
@@ -387,21 +387,21 @@ func TestRunLeaderReturnsErrorsOfTheCampaign(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	own := authServer(t)
-	c := guest(t, own, "mine/")
-	require.Equal(t, rpctypes.ErrPermissionDenied, concurrency.RunLeader(ctx, c, "theirs", "value", unled(t)))
+	c := restrictedClient(t, own, "mine/")
+	require.Equal(t, rpctypes.ErrPermissionDenied, concurrency.RunLeader(ctx, c, "theirs", "value", mustNotLead(t)))
 	etcdtest.WaitLeases(t, rootOf(t, own), 0)
 	require.Equal(t, errWork, concurrency.RunLeader(ctx, c, "mine", "value", func(context.Context, *concurrency.Election) error { return errWork }))
 }
 
 func TestRunLeaderReturnsErrorsOfTheSession(t *testing.T) {
 	t.Parallel()
-	err := concurrency.RunLeader(t.Context(), client(t), prefix(t), "value", unled(t), concurrency.WithLease(404))
+	err := concurrency.RunLeader(t.Context(), client(t), prefix(t), "value", mustNotLead(t), concurrency.WithLease(404))
 	require.Equal(t, rpctypes.ErrLeaseNotFound, err)
 }
 
 func TestRunLeaderReturnsErrorsOfOptions(t *testing.T) {
 	t.Parallel()
-	err := concurrency.RunLeader(t.Context(), client(t), prefix(t), "value", unled(t), concurrency.WithSafetyMargin(-1))
+	err := concurrency.RunLeader(t.Context(), client(t), prefix(t), "value", mustNotLead(t), concurrency.WithSafetyMargin(-1))
 	require.ErrorContains(t, err, "concurrency: ")
 }
 
@@ -416,7 +416,7 @@ func TestRunLeaderWithAnEndedSessionContext(t *testing.T) {
 		stop, cancel := context.WithCancel(ctx)
 		defer cancel()
 		call := etcdtest.Go(func() error {
-			return concurrency.RunLeader(stop, client(t), prefix(t), "value", unled(t), concurrency.WithContext(bound))
+			return concurrency.RunLeader(stop, client(t), prefix(t), "value", mustNotLead(t), concurrency.WithContext(bound))
 		})
 		select {
 		case <-call.Done():
@@ -436,7 +436,7 @@ func TestRunLeaderThatCampaignsEndsWithTheSessionContext(t *testing.T) {
 	l.held(t)
 	bound, end := context.WithCancel(ctx)
 	call := etcdtest.Go(func() error {
-		return concurrency.RunLeader(ctx, l.client, l.name, "value", unled(t),
+		return concurrency.RunLeader(ctx, l.client, l.name, "value", mustNotLead(t),
 			concurrency.WithContext(bound), concurrency.WithTTL(600)) // its lease lives on
 	})
 	l.waitKeys(t, 2)
@@ -491,7 +491,7 @@ func TestRunLeaderAndAPanicOfWork(t *testing.T) {
 func TestRunLeaderPanics(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	requireOurPanic(t, func() { concurrency.RunLeader(ctx, nil, "name", "value", unled(t)) })
+	requireOurPanic(t, func() { concurrency.RunLeader(ctx, nil, "name", "value", mustNotLead(t)) })
 	requireOurPanic(t, func() { concurrency.RunLeader(ctx, client(t), "name", "value", (func(context.Context) error)(nil)) })
 }
 
@@ -554,7 +554,7 @@ func TestRunLeaderNeverTwo(t *testing.T) {
 
 func TestRunLeaderAndAPartition(t *testing.T) {
 	t.Parallel()
-	eachIsland(t, func(t *testing.T, i *island) {
+	eachPartition(t, func(t *testing.T, i *partitionedCluster) {
 		r := runs(t, i.MemberClient(t, i.member), i.mainland, i.options()...)
 		ctx := r.term(t)
 		rival := concurrency.NewElection(session(t, i.mainland), r.name)
@@ -658,7 +658,7 @@ func TestRunLeaderWaitsForWithLeaders(t *testing.T) {
 		return concurrency.RunLeader(t.Context(), l.outside, l.name, "mine",
 			func(context.Context, *concurrency.Election) error { <-reporting; return nil }, leaders)
 	})
-	ended(t, reporting, "a report")
+	requireClosed(t, reporting, "a report")
 	l.waitKeys(t, 0) // it has resigned
 	require.Never(t, func() bool { return !call.Running() }, 100*time.Millisecond, 10*time.Millisecond)
 	close(reported)
@@ -713,7 +713,7 @@ func TestRunLeaderWithLeaders(t *testing.T) {
 			require.FailNow(t, "no report")
 		}
 	}
-	ended(t, proclaimed, "it has proclaimed") // the value may be reported before the response arrives
+	requireClosed(t, proclaimed, "it has proclaimed") // the value may be reported before the response arrives
 	cancel()
 	require.Equal(t, context.Canceled, call.Wait(t))
 	l.waitKeys(t, 0)

@@ -435,7 +435,7 @@ func TestLocalMutexUnlock(t *testing.T) {
 		require.NoError(t, m.lock.Lock(ctx))
 		deletion := m.faults.Hold(fault.Txn, 1)
 		call := etcdtest.Go(func() error { return m.lock.Unlock(ctx) })
-		ended(t, deletion.Reached(), "the deletion")
+		requireClosed(t, deletion.Reached(), "the deletion")
 		require.Equal(t, concurrency.ErrLocked, m.lock.TryLock(ctx))
 		require.Zero(t, m.lock.Rev())
 		require.Equal(t, concurrency.ErrLockReleased, context.Cause(m.lock.Ctx()))
@@ -461,7 +461,7 @@ func TestLocalMutexDo(t *testing.T) {
 					return errWork
 				})
 			})
-			ended(t, working, "the work")
+			requireClosed(t, working, "the work")
 			two := etcdtest.Go(func() error {
 				return m.lock.Do(ctx, func(ctx context.Context) error {
 					assert.Error(t, former.Err())
@@ -486,7 +486,7 @@ func TestLocalMutexDo(t *testing.T) {
 			require.ErrorIs(t, err, errWork)
 			require.ErrorIs(t, err, concurrency.ErrSessionExpired)
 			revoke(t, m.outside, m.session)
-			require.ErrorIs(t, m.lock.Do(t.Context(), none(t)), rpctypes.ErrLeaseNotFound)
+			require.ErrorIs(t, m.lock.Do(t.Context(), mustNotRun(t)), rpctypes.ErrLeaseNotFound)
 		}},
 		teamTest{"the context of work that unlocks ends", func(t *testing.T, m team) {
 			require.Equal(t, concurrency.ErrLockReleased, m.lock.Do(t.Context(), func(context.Context) error {
@@ -512,7 +512,7 @@ func TestLocalMutexDoThatIsLeft(t *testing.T) {
 					return nil
 				})
 			})
-			ended(t, working, "the work")
+			requireClosed(t, working, "the work")
 			next := m.asks(t, ctx)
 			close(stop)
 			require.NoError(t, next.Wait(t))

@@ -134,7 +134,7 @@ func TestOnlyDoneReportsALostLocker(t *testing.T) {
 	lock := concurrency.NewLocker(l.session, l.name)
 	lock.Lock()
 	revoke(t, l.outside, l.session)
-	ended(t, l.session.Done(), "the session")
+	requireClosed(t, l.session.Done(), "the session")
 	lock.Unlock()
 }
 

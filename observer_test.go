@@ -64,7 +64,7 @@ func next(tb testing.TB, observed <-chan *clientv3.GetResponse) (kv *mvccpb.KeyV
 
 // until reads up to the value and gives the values before it. Each response is
 // checked: it has the leader and its value at the revision of its header.
-func (b *ballot) until(tb testing.TB, observed <-chan *clientv3.GetResponse, value string) (before []string) {
+func (b *electionFixture) until(tb testing.TB, observed <-chan *clientv3.GetResponse, value string) (before []string) {
 	tb.Helper()
 	last := int64(0)
 	for {
@@ -84,7 +84,7 @@ func (b *ballot) until(tb testing.TB, observed <-chan *clientv3.GetResponse, val
 func TestElectionObserveReportsThePresentLeaderAndThenEachChange(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "0")
 	observed := observe(t, b.election)
 	require.Empty(t, b.until(t, observed, "0"))
@@ -101,7 +101,7 @@ func TestElectionObserveReportsThePresentLeaderAndThenEachChange(t *testing.T) {
 
 func TestElectionObserveWaitsForALeader(t *testing.T) {
 	t.Parallel()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	observed := observe(t, b.election)
 	etcdtest.Eventually(t, func() bool { return b.faults.Count(fault.Watch) == 1 }, "it watches")
 	b.wins(t, b.election, "first")
@@ -114,7 +114,7 @@ func TestElectionObserveWaitsForALeader(t *testing.T) {
 func TestElectionObserveDeliversNoCandidates(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "leader")
 	observed := observe(t, b.election)
 	require.Empty(t, b.until(t, observed, "leader"))
@@ -136,7 +136,7 @@ func TestElectionObserveDeliversNoCandidates(t *testing.T) {
 
 func TestElectionObserveReportsTheNextLeaderAfterADeletionByHand(t *testing.T) {
 	t.Parallel()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "leader")
 	observed := observe(t, b.election)
 	require.Empty(t, b.until(t, observed, "leader"))
@@ -149,7 +149,7 @@ func TestElectionObserveReportsTheNextLeaderAfterADeletionByHand(t *testing.T) {
 
 func TestElectionObserveReportsALeaderWhoseKeyWasDeletedAndPutAgain(t *testing.T) {
 	t.Parallel()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "leader")
 	observed := observe(t, b.election)
 	require.Empty(t, b.until(t, observed, "leader"))
@@ -160,7 +160,7 @@ func TestElectionObserveReportsALeaderWhoseKeyWasDeletedAndPutAgain(t *testing.T
 
 func TestElectionObserveOfASlowReaderMissesSomeNeverTheLatest(t *testing.T) {
 	t.Parallel()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "leader")
 	slow, quick := observe(t, b.election), observe(t, b.election)
 	require.Empty(t, b.until(t, slow, "leader"))
@@ -179,7 +179,7 @@ func TestElectionObserveFaults(t *testing.T) {
 	t.Run("a cut, behind which the leader changes and all is compacted", func(t *testing.T) {
 		t.Parallel()
 		cluster := etcdtest.New(t) // compaction is everybody's
-		b := newBallot(t, cluster)
+		b := newElectionFixture(t, cluster)
 		p, c := proxied(t, cluster)
 		b.wins(t, b.election, "leader")
 		observed := observe(t, concurrency.NewElection(session(t, c), b.name))
@@ -202,7 +202,7 @@ func TestElectionObserveFaults(t *testing.T) {
 	})
 	t.Run("watches that break, and looks that are refused", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		b.wins(t, b.election, "leader")
 		b.faults.BrokenWatch(1, rpctypes.ErrCompacted)
 		b.faults.BrokenWatch(2, rpctypes.ErrNoLeader)
@@ -211,7 +211,7 @@ func TestElectionObserveFaults(t *testing.T) {
 		gate := b.faults.BreakWatch(4, rpctypes.ErrCompacted)
 		observed := observe(t, b.election)
 		require.Empty(t, b.until(t, observed, "leader"))
-		ended(t, gate.Reached(), "the fourth watch")
+		requireClosed(t, gate.Reached(), "the fourth watch")
 		gate.Open()
 		etcdtest.Eventually(t, func() bool { return b.faults.Count(fault.Watch) == 5 }, "a fifth watch")
 		require.NoError(t, b.election.Proclaim(ctx, "goes on"))
@@ -219,22 +219,22 @@ func TestElectionObserveFaults(t *testing.T) {
 	})
 	t.Run("a change between a look and its watch", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		b.wins(t, b.election, "leader")
 		gate := b.faults.Hold(fault.Watch, 1)
 		observed := observe(t, b.election)
 		require.Empty(t, b.until(t, observed, "leader"))
-		ended(t, gate.Reached(), "the watch is about to begin")
+		requireClosed(t, gate.Reached(), "the watch is about to begin")
 		require.NoError(t, b.election.Proclaim(ctx, "in the gap"))
 		gate.Open()
 		require.Empty(t, b.until(t, observed, "in the gap"))
 	})
 	t.Run("a leader that comes between a look and its watch", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		gate := b.faults.Hold(fault.Watch, 1)
 		observed := observe(t, b.election)
-		ended(t, gate.Reached(), "the watch is about to begin")
+		requireClosed(t, gate.Reached(), "the watch is about to begin")
 		b.wins(t, b.election, "in the gap")
 		gate.Open()
 		require.Empty(t, b.until(t, observed, "in the gap"))
@@ -245,7 +245,7 @@ func TestElectionObserveCloses(t *testing.T) {
 	t.Parallel()
 	t.Run("when ctx ends, whether or not anybody reads or leads", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		closes(t, b.election.Observe(cancelled()))
 		for _, lead := range []bool{false, true} {
 			if lead {
@@ -261,7 +261,7 @@ func TestElectionObserveCloses(t *testing.T) {
 	})
 	t.Run("when ctx ends while no server can be reached", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		b.wins(t, b.election, "leader")
 		p, c := proxied(t, server(t))
 		ctx, cancel := context.WithCancel(t.Context())
@@ -274,7 +274,7 @@ func TestElectionObserveCloses(t *testing.T) {
 	})
 	t.Run("when the client is closed", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		b.wins(t, b.election, "leader")
 		c := client(t)
 		s, err := concurrency.NewSession(c)
@@ -287,7 +287,7 @@ func TestElectionObserveCloses(t *testing.T) {
 	})
 	t.Run("when the user may not read the election", func(t *testing.T) {
 		t.Parallel()
-		c := guest(t, etcdtest.New(t), "allowed/")
+		c := restrictedClient(t, etcdtest.New(t), "allowed/")
 		s := session(t, c)
 		closes(t, concurrency.NewElection(s, "forbidden").Observe(t.Context()))
 		ctx, cancel := context.WithCancel(t.Context())
@@ -308,7 +308,7 @@ func TestElectionOnWrappedClients(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	work := func(t *testing.T, c *clientv3.Client, seen string) {
-		b := &ballot{name: prefix(t), client: c, outside: c, session: session(t, c)}
+		b := &electionFixture{name: prefix(t), client: c, outside: c, session: session(t, c)}
 		b.election = b.handle()
 		observed := observe(t, b.election)
 		b.wins(t, b.election, "first")
@@ -378,7 +378,7 @@ func TestObserveDoesNotGoBack(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	own := etcdtest.New(t) // without other writes, which cause additional reads
-	b := newBallot(t, own)
+	b := newElectionFixture(t, own)
 	b.wins(t, b.election, "leader")
 	watching := own.Client(t)
 	begun := make(chan struct{})
@@ -394,7 +394,7 @@ func TestObserveDoesNotGoBack(t *testing.T) {
 	}
 	observed := observe(t, concurrency.NewElection(session(t, watching), b.name))
 	require.Empty(t, b.until(t, observed, "3"))
-	ended(t, begun, "the watch")
+	requireClosed(t, begun, "the watch")
 	seen := etcdtest.Go(func() error {
 		if resp := <-observed; string(resp.Kvs[0].Value) != "4" {
 			return fmt.Errorf("after 3 came %s", resp.Kvs[0].Value)
@@ -410,7 +410,7 @@ func TestObserveDoesNotGoBack(t *testing.T) {
 func TestObserveWithLargeValues(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	value := func(n int) string { return strings.Repeat(strconv.Itoa(n), 300_000) }
 	candidates := make([]*concurrency.Election, 8)
 	calls := make([]*etcdtest.Call, len(candidates))
@@ -484,7 +484,7 @@ func TestObserveReportsTheNextLeaderWithoutACall(t *testing.T) {
 		t, watching, _ := remote(bubble)
 		leading, _ := bubble.Client("leading")
 		outside, _ := bubble.Client("outside")
-		ctx, b := t.Context(), newBallotOf(t, leading, outside)
+		ctx, b := t.Context(), newElectionFixtureOf(t, leading, outside)
 		b.wins(t, b.election, "first")
 		second := b.rival(t)
 		call := b.waits(t, ctx, second, "second", 2)
@@ -512,14 +512,14 @@ func TestObserveReportsTheNextLeaderWithoutACall(t *testing.T) {
 func TestObserveKeepsTheNewerValue(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "first")
 	second := b.rival(t)
 	call := b.waits(t, ctx, second, "old", 2)
 	watching := client(t)
 	answer := counted(t, watching).HoldAnswer(fault.Get, 1)
 	observed := observe(t, concurrency.NewElection(session(t, watching), b.name))
-	ended(t, answer.Reached(), "the value of the next leader is read")
+	requireClosed(t, answer.Reached(), "the value of the next leader is read")
 	again := etcdtest.Go(func() error { return concurrency.NewElection(second.Session(), b.name).Campaign(ctx, "new") })
 	etcdtest.Eventually(t, func() bool { return string(b.waitKeys(t, 2)[1].Value) == "new" }, "the candidate has a new value")
 	require.NoError(t, b.election.Resign(ctx))
@@ -547,7 +547,7 @@ func TestObserveFollowsALongQueue(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	own := etcdtest.New(t) // without other writes, which cause additional reads
-	b := newBallot(t, own)
+	b := newElectionFixture(t, own)
 	b.wins(t, b.election, "0")
 	const candidates = 40 // more than an observer knows
 	calls := make([]*etcdtest.Call, candidates)
@@ -576,12 +576,12 @@ func TestObserveFollowsALongQueue(t *testing.T) {
 
 // leaders steps through a loop over Leaders by hand.
 type leaders struct {
-	b    *ballot
+	b    *electionFixture
 	next func() (concurrency.Leader, error, bool)
 	rev  int64 // of the last Leader
 }
 
-func (b *ballot) leaders(tb testing.TB, ctx context.Context, e *concurrency.Election) *leaders {
+func (b *electionFixture) leaders(tb testing.TB, ctx context.Context, e *concurrency.Election) *leaders {
 	tb.Helper()
 	next, stop := iter.Pull2(e.Leaders(ctx))
 	tb.Cleanup(stop)
@@ -629,7 +629,7 @@ func (l *leaders) ends(tb testing.TB, want error) {
 
 func TestLeadersReportsThePresentLeaderAndThenEachChange(t *testing.T) {
 	t.Parallel()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	l := b.leaders(t, t.Context(), b.election)
 	l.reports(t, nil, "")
 	b.wins(t, b.election, "first")
@@ -654,7 +654,7 @@ func TestLeadersReportsThePresentLeaderAndThenEachChange(t *testing.T) {
 
 func TestLeadersBeginsAfreshWithEveryLoop(t *testing.T) {
 	t.Parallel()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	changes := b.election.Leaders(t.Context())
 	for _, value := range []string{"one", "two"} {
 		b.wins(t, b.election, value)
@@ -668,7 +668,7 @@ func TestLeadersBeginsAfreshWithEveryLoop(t *testing.T) {
 
 func TestLeadersOfASlowLoopMissesSomeNeverTheLatest(t *testing.T) {
 	t.Parallel()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "0")
 	const changes = 50
 	seen, last := 0, &leaders{b: b}
@@ -689,7 +689,7 @@ func TestLeadersOfASlowLoopMissesSomeNeverTheLatest(t *testing.T) {
 
 func TestLeadersOfASlowLoopWithVacancies(t *testing.T) {
 	t.Parallel()
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	l := b.leaders(t, t.Context(), b.election)
 	l.reports(t, nil, "")
 	for range 5 {
@@ -710,7 +710,7 @@ func TestLeadersOfASlowLoopWithVacancies(t *testing.T) {
 func TestLeadersGoesOnThroughCutsAndCompactions(t *testing.T) {
 	t.Parallel()
 	own := etcdtest.New(t)
-	b := newBallot(t, own)
+	b := newElectionFixture(t, own)
 	p, c := proxied(t, own)
 	l := b.leaders(t, t.Context(), concurrency.NewElection(session(t, c), b.name))
 	l.reports(t, nil, "")
@@ -737,7 +737,7 @@ func TestLeadersEnd(t *testing.T) {
 	t.Parallel()
 	t.Run("with the context's error", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		b.leaders(t, cancelled(), b.election).ends(t, context.Canceled)
 		ctx, cancel := context.WithCancel(t.Context())
 		l := b.leaders(t, ctx, b.election)
@@ -747,7 +747,7 @@ func TestLeadersEnd(t *testing.T) {
 	})
 	t.Run("with that of a deadline", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
 		var last error
@@ -760,7 +760,7 @@ func TestLeadersEnd(t *testing.T) {
 	})
 	t.Run("also if no server can be reached", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		p, c := proxied(t, server(t))
 		s := session(t, c)
 		t.Cleanup(p.Resume)
@@ -773,7 +773,7 @@ func TestLeadersEnd(t *testing.T) {
 	})
 	t.Run("with context.Canceled when the client is closed", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		revokedAtEnd(t, b.outside, b.session.Lease())
 		l := b.leaders(t, t.Context(), b.election)
 		l.reports(t, nil, "")
@@ -782,13 +782,13 @@ func TestLeadersEnd(t *testing.T) {
 	})
 	t.Run("with a permanent error", func(t *testing.T) {
 		t.Parallel()
-		c := guest(t, authServer(t), "mine/")
-		b := &ballot{name: "theirs", session: session(t, c)}
+		c := restrictedClient(t, authServer(t), "mine/")
+		b := &electionFixture{name: "theirs", session: session(t, c)}
 		b.leaders(t, t.Context(), b.handle()).ends(t, rpctypes.ErrPermissionDenied)
 	})
 	t.Run("not with the session", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		l := b.leaders(t, t.Context(), b.election)
 		l.reports(t, nil, "")
 		require.NoError(t, b.session.Close())
@@ -851,7 +851,7 @@ func TestLeadersOfMisuse(t *testing.T) {
 		func() { _, _ = concurrency.LeaderOf(t.Context(), nil, "name") },
 		func() { _, _ = concurrency.LeaderOf(missing, c, "name") },
 		func() { concurrency.WithLeaders(nil) },
-		func() { _ = concurrency.RunLeader(t.Context(), c, "name", "value", unled(t), nil) },
+		func() { _ = concurrency.RunLeader(t.Context(), c, "name", "value", mustNotLead(t), nil) },
 		func() { (&concurrency.Election{}).Session() },
 	} {
 		requireOurPanic(t, call)
@@ -868,7 +868,7 @@ func observing() bool {
 
 // It runs alone, so that all goroutines of this package are its own.
 func TestElectionObserveLeavesNoGoroutine(t *testing.T) {
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "leader")
 	ctx, cancel := context.WithCancel(t.Context())
 	observed := b.election.Observe(ctx)
@@ -885,7 +885,7 @@ func TestLeadersLeavesNothingRunning(t *testing.T) {
 		t.Helper()
 		etcdtest.Eventually(t, func() bool { return !observing() }, "%s", when)
 	}
-	b := newBallot(t, server(t))
+	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "leader")
 	for range b.election.Leaders(t.Context()) {
 		etcdtest.Eventually(t, observing, "its goroutines")

@@ -102,7 +102,7 @@ func TestCtxLasts(t *testing.T) {
 			etcdtest.Eventually(t, func() bool { return len(spy.all()) == 1 }, "a watch")
 			require.NoError(t, spy.all()[0].Err())
 			require.NoError(t, h.giveBack(t.Context()))
-			ended(t, spy.all()[0].Done(), "the end of the watch")
+			requireClosed(t, spy.all()[0].Done(), "the end of the watch")
 		})
 	})
 }
@@ -166,7 +166,7 @@ func TestCtxSeesADeletionBetweenReadAndWatch(t *testing.T) {
 		l, h := taken(t, kind)
 		held := l.faults.Hold(fault.Watch, 1)
 		ctx := h.Ctx()
-		ended(t, held.Reached(), "the watch is about to begin")
+		requireClosed(t, held.Reached(), "the watch is about to begin")
 		l.delete(t, h.Key())
 		require.NoError(t, ctx.Err())
 		held.Open()
@@ -181,7 +181,7 @@ func TestCtxSurvivesWatchesThatBreak(t *testing.T) {
 		l.faults.BrokenWatch(2, nil)
 		later := l.faults.BreakWatch(3, rpctypes.ErrNoLeader)
 		ctx := h.Ctx()
-		ended(t, later.Reached(), "the third")
+		requireClosed(t, later.Reached(), "the third")
 		later.Open()
 		l.watched(t, 4)
 		require.NoError(t, ctx.Err())
@@ -197,10 +197,10 @@ func TestCtxEndsThoughItsKeyIsPutAgain(t *testing.T) {
 		broken := l.faults.BreakWatch(1, nil)
 		held := l.faults.Hold(fault.Watch, 2)
 		ctx := h.Ctx()
-		ended(t, broken.Reached(), "the watch")
+		requireClosed(t, broken.Reached(), "the watch")
 		look := l.faults.Hold(fault.Get, 1)
 		broken.Open()
-		ended(t, look.Reached(), "it looks again")
+		requireClosed(t, look.Reached(), "it looks again")
 		l.delete(t, h.Key())
 		_, err := l.outside.Put(t.Context(), h.Key(), "", clientv3.WithLease(l.session.Lease()))
 		require.NoError(t, err)
@@ -309,7 +309,7 @@ func TestCtxEndsJustBeforeTheDeletionIsSent(t *testing.T) {
 		ctx := h.Ctx()
 		sent := l.faults.Hold(fault.Txn, 1)
 		call := etcdtest.Go(func() error { return h.giveBack(t.Context()) })
-		ended(t, sent.Reached(), "the deletion is about to be sent")
+		requireClosed(t, sent.Reached(), "the deletion is about to be sent")
 		require.Error(t, ctx.Err())
 		require.Equal(t, h.released, context.Cause(ctx))
 		l.waitKeys(t, 1)
@@ -323,7 +323,7 @@ func TestCtxHasEndedDuringTheRelease(t *testing.T) {
 		l, h := taken(t, kind)
 		sent := l.faults.Hold(fault.Txn, 1)
 		call := etcdtest.Go(func() error { return h.giveBack(t.Context()) })
-		ended(t, sent.Reached(), "the deletion is about to be sent")
+		requireClosed(t, sent.Reached(), "the deletion is about to be sent")
 		require.Error(t, h.Ctx().Err())
 		require.Equal(t, h.released, context.Cause(h.Ctx()))
 		sent.Open()
@@ -415,7 +415,7 @@ func TestCtxEndsByWhatACallShows(t *testing.T) {
 	})
 	t.Run("Proclaim finds that it does not lead", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		b.wins(t, b.election, "value")
 		b.faults.Hold(fault.Watch, 1)
 		ctx := b.election.Ctx()
@@ -426,7 +426,7 @@ func TestCtxEndsByWhatACallShows(t *testing.T) {
 	})
 	t.Run("not by what leaves the leader the leader", func(t *testing.T) {
 		t.Parallel()
-		b := newBallot(t, server(t))
+		b := newElectionFixture(t, server(t))
 		b.wins(t, b.election, "value")
 		ctx := b.election.Ctx()
 		require.NoError(t, b.election.Proclaim(t.Context(), "new"))
@@ -446,7 +446,7 @@ func TestCtxThatMayNotWatch(t *testing.T) {
 	t.Run("ends with that error", func(t *testing.T) {
 		t.Parallel()
 		own := authServer(t)
-		c := guest(t, own, "mine/")
+		c := restrictedClient(t, own, "mine/")
 		s := session(t, c)
 		m := concurrency.NewMutex(s, "mine")
 		require.NoError(t, m.Lock(t.Context()))
@@ -461,7 +461,7 @@ func TestCtxThatMayNotWatch(t *testing.T) {
 		require.NoError(t, l.mutex.Lock(t.Context()))
 		watch := l.faults.BreakWatch(1, rpctypes.ErrPermissionDenied)
 		ctx := l.mutex.Ctx()
-		ended(t, watch.Reached(), "the watch")
+		requireClosed(t, watch.Reached(), "the watch")
 		l.faults.Refuse(fault.Get, 1, codes.PermissionDenied, "etcdserver: permission denied")
 		watch.Open()
 		require.Equal(t, rpctypes.ErrPermissionDenied, cause(t, ctx))
@@ -523,10 +523,10 @@ func TestAHandleReportsALostOwnership(t *testing.T) {
 			t.Parallel()
 			l, h := taken(t, kind, concurrency.WithTTL(6))
 			revoke(t, l.outside, l.session)
-			ended(t, l.session.Done(), "the session")
+			requireClosed(t, l.session.Done(), "the session")
 			require.Empty(t, h.Key())
 			require.Zero(t, h.Rev())
-			requireExpired(t, h.during(t.Context(), none(t)))
+			requireExpired(t, h.during(t.Context(), mustNotRun(t)))
 			require.NoError(t, h.giveBack(t.Context()))
 		})
 	})
@@ -535,7 +535,7 @@ func TestAHandleReportsALostOwnership(t *testing.T) {
 // The member to which the holder is connected answers, but nothing that takes a quorum.
 func TestLossByPartition(t *testing.T) {
 	eachKind(t, func(t *testing.T, kind func(*concurrency.Session, string) holder) {
-		eachIsland(t, func(t *testing.T, i *island) {
+		eachPartition(t, func(t *testing.T, i *partitionedCluster) {
 			l := i.lockTest(t)
 			h, rival := kind(l.session, l.name), kind(session(t, l.outside), l.name)
 			require.NoError(t, h.take(t.Context()))
@@ -569,7 +569,7 @@ func TestTheEndOfAClientRevivesNoOwnership(t *testing.T) {
 		require.Zero(t, l.mutex.Rev())
 		require.Equal(t, concurrency.ErrElectionNotLeader, e.Proclaim(t.Context(), "value"))
 	}
-	require.Equal(t, context.Canceled, l.mutex.Do(t.Context(), none(t)))
+	require.Equal(t, context.Canceled, l.mutex.Do(t.Context(), mustNotRun(t)))
 }
 
 func TestDoRunsTheWorkWhileItIsHeld(t *testing.T) {
@@ -633,7 +633,7 @@ func TestDoEndsTheWorksContextBeforeTheDeletionIsSent(t *testing.T) {
 			})
 		})
 		etcdtest.Eventually(t, func() bool { return l.faults.Count(fault.Txn) == 2 }, "the deletion")
-		ended(t, sent.Reached(), "the deletion is about to be sent")
+		requireClosed(t, sent.Reached(), "the deletion is about to be sent")
 		l.waitKeys(t, 1)
 		// Done comes first, because Err looks at the ownership and closes it.
 		told := false
@@ -665,13 +665,13 @@ func TestDoNeverReleasesUnderTheWorkWhateverEndsItsContext(t *testing.T) {
 				return nil
 			})
 		})
-		ended(t, working, "the work runs") // its key exists a moment earlier
+		requireClosed(t, working, "the work runs") // its key exists a moment earlier
 		l.waitKeys(t, 1)
 		rival := kind(session(t, l.outside), l.name)
 		next := etcdtest.Go(func() error { return rival.take(t.Context()) })
 		l.waitKeys(t, 2)
 		cancel()
-		ended(t, stopping, "the context of the work")
+		requireClosed(t, stopping, "the context of the work")
 		require.True(t, next.Running())
 		l.waitKeys(t, 2)
 		close(stopped)
@@ -769,12 +769,12 @@ func TestDoReturnsTheErrorOfTheAcquisition(t *testing.T) {
 	eachKind(t, func(t *testing.T, kind func(*concurrency.Session, string) holder) {
 		l := newLockTest(t)
 		h := kind(l.session, l.name)
-		require.Equal(t, context.Canceled, h.during(cancelled(), none(t)))
+		require.Equal(t, context.Canceled, h.during(cancelled(), mustNotRun(t)))
 		l.faults.Refuse(fault.Txn, 1, codes.PermissionDenied, "etcdserver: permission denied")
-		require.Equal(t, rpctypes.ErrPermissionDenied, h.during(t.Context(), none(t)))
+		require.Equal(t, rpctypes.ErrPermissionDenied, h.during(t.Context(), mustNotRun(t)))
 		l.waitKeys(t, 0)
 		revoke(t, l.outside, l.session)
-		requireExpired(t, h.during(t.Context(), none(t)))
+		requireExpired(t, h.during(t.Context(), mustNotRun(t)))
 	})
 }
 
@@ -784,7 +784,7 @@ func TestDoReturnsTheErrorOfTheContextThatEndsAWait(t *testing.T) {
 		l.held(t)
 		bound, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
-		require.Equal(t, context.DeadlineExceeded, kind(l.session, l.name).during(bound, none(t)))
+		require.Equal(t, context.DeadlineExceeded, kind(l.session, l.name).during(bound, mustNotRun(t)))
 		l.waitKeys(t, 1)
 	})
 }
@@ -826,7 +826,7 @@ func TestDoLoss(t *testing.T) {
 			})
 			require.Equal(t, concurrency.ErrDeadline, err)
 			require.Empty(t, h.Key())
-			requireExpired(t, h.during(t.Context(), none(t)))
+			requireExpired(t, h.during(t.Context(), mustNotRun(t)))
 		})
 		t.Run("by the closing of the session in the work", func(t *testing.T) {
 			t.Parallel()
@@ -856,7 +856,7 @@ func TestDoLoss(t *testing.T) {
 
 func TestDoAndAPartition(t *testing.T) {
 	eachKind(t, func(t *testing.T, kind func(*concurrency.Session, string) holder) {
-		eachIsland(t, func(t *testing.T, i *island) {
+		eachPartition(t, func(t *testing.T, i *partitionedCluster) {
 			l := i.lockTest(t)
 			h, rival := kind(l.session, l.name), kind(session(t, l.outside), l.name)
 			var call *etcdtest.Call
@@ -881,7 +881,7 @@ func TestDoBadInput(t *testing.T) {
 		t.Run("held already", func(t *testing.T) {
 			t.Parallel()
 			_, h := taken(t, kind)
-			require.Equal(t, concurrency.ErrHeld, h.during(t.Context(), none(t)))
+			require.Equal(t, concurrency.ErrHeld, h.during(t.Context(), mustNotRun(t)))
 			require.NoError(t, h.Ctx().Err(), "it is held as before")
 			require.NoError(t, h.giveBack(t.Context()))
 			require.NoError(t, h.during(t.Context(), func(context.Context) error { return nil }))
@@ -892,11 +892,11 @@ func TestDoBadInput(t *testing.T) {
 			h, holder := kind(l.session, l.name), l.held(t)
 			call := etcdtest.Go(func() error {
 				return h.during(t.Context(), func(ctx context.Context) error {
-					return h.during(ctx, none(t))
+					return h.during(ctx, mustNotRun(t))
 				})
 			})
 			l.waitKeys(t, 2)
-			require.Equal(t, concurrency.ErrHeld, h.during(t.Context(), none(t)), "while it waits")
+			require.Equal(t, concurrency.ErrHeld, h.during(t.Context(), mustNotRun(t)), "while it waits")
 			require.NoError(t, holder.Unlock(t.Context()))
 			require.Equal(t, concurrency.ErrHeld, call.Wait(t), "while it runs")
 			require.NoError(t, h.during(t.Context(), func(context.Context) error { return nil }))
@@ -958,7 +958,7 @@ func TestDoWithAnUnreachableServer(t *testing.T) {
 						return nil
 					})
 				})
-				ended(t, returned, "the work")
+				requireClosed(t, returned, "the work")
 				cancel()
 				require.Equal(t, context.Canceled, soon(t, call))
 				l.waitKeys(t, 1)
@@ -1012,7 +1012,7 @@ func TestDoAfterAReleaseThatWasLost(t *testing.T) {
 			cancel()
 			return nil
 		}))
-		ended(t, deletions[1].Reached(), "the deletion")
+		requireClosed(t, deletions[1].Reached(), "the deletion")
 		l.waitKeys(t, 1)
 		for range 3 {
 			require.NoError(t, h.during(t.Context(), func(ctx context.Context) error { return ctx.Err() }))

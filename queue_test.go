@@ -86,8 +86,8 @@ func farBack(tb testing.TB, n int) (l *lockTest, locks []*concurrency.Mutex, cal
 	l.faults.Reset()
 	own, far := watchBegins(l.faults, 1), watchBegins(l.faults, 2) // in any order
 	last = etcdtest.Go(func() error { return l.mutex.Lock(ctx) })
-	ended(tb, own, "a watch")
-	ended(tb, far, "another watch")
+	requireClosed(tb, own, "a watch")
+	requireClosed(tb, far, "another watch")
 	return l, locks, calls, last
 }
 
@@ -136,7 +136,7 @@ func TestAWaitFarBack(t *testing.T) {
 			require.Equal(t, "Txn 1, Watch 2", l.calls())
 			near := watchBegins(l.faults, 1)
 			require.NoError(t, m.Unlock(t.Context()))
-			ended(t, near, "the watch of the queue")
+			requireClosed(t, near, "the watch of the queue")
 			continue
 		}
 		require.NoError(t, m.Unlock(t.Context()))
@@ -185,13 +185,13 @@ func TestADeletionOfTheWholeQueue(t *testing.T) {
 func TestACampaignThatGivesItsKeyAValueMissesNothing(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	b := newBallot(t, etcdtest.New(t)) // where nobody else writes, and calls for looks
+	b := newElectionFixture(t, etcdtest.New(t)) // where nobody else writes, and calls for looks
 	leader := b.rival(t)
 	b.wins(t, leader, "leader")
 	first := b.waits(t, ctx, b.election, "v", 2)
 	value := b.faults.Hold(fault.Txn, 2)
 	again := etcdtest.Go(func() error { return b.handle().Campaign(ctx, "w") })
-	ended(t, value.Reached(), "the new value")
+	requireClosed(t, value.Reached(), "the new value")
 	require.NoError(t, leader.Resign(ctx))
 	require.NoError(t, first.Wait(t))
 	value.Open()

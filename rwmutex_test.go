@@ -257,7 +257,7 @@ func TestRLockFaults(t *testing.T) {
 			l.faults.Refuse(fault.Txn, 1, codes.PermissionDenied, "etcdserver: permission denied")
 			cleanUp := l.faults.Hold(fault.Txn, 2)
 			require.Equal(t, rpctypes.ErrPermissionDenied, m.RUnlock(ctx))
-			ended(t, cleanUp.Reached(), "the clean-up")
+			requireClosed(t, cleanUp.Reached(), "the clean-up")
 			require.NoError(t, take(m, ctx))
 			require.Greater(t, m.Rev(), rev)
 		})

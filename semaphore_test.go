@@ -128,7 +128,7 @@ func TestSemaphoreCalls(t *testing.T) {
 	behind := l.permit(2)
 	begun := watchBegins(l.faults, 1)
 	call := l.waits(t, 3, func() error { return behind.Acquire(ctx) })
-	ended(t, begun, "the watch")
+	requireClosed(t, begun, "the watch")
 	require.NoError(t, s.Release(ctx))
 	require.NoError(t, call.Wait(t))
 	require.Equal(t, "Txn 2, Watch 1", l.faults.String(), "a join; and the Release")

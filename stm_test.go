@@ -38,14 +38,14 @@ func TestNewSTMRunsOnTheCallersGoroutine(t *testing.T) {
 		id, _, _ := strings.Cut(string(buf[:runtime.Stack(buf, false)]), " [")
 		return id
 	}
-	s, caller := newSpace(t, server(t)), goroutine()
+	s, caller := newSTMFixture(t, server(t)), goroutine()
 	s.run(t, func(concurrency.STM, int) { require.Equal(t, caller, goroutine()) })
 }
 
 // The figures are exact, on a server on which nothing else happens.
 func TestSTMCosts(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, etcdtest.New(t))
+	s := newSTMFixture(t, etcdtest.New(t))
 	s.put(t, "a", "1", "b", "2")
 	costs := func(what string, level concurrency.Isolation, calls int, entries uint64, apply func(stm concurrency.STM)) {
 		t.Helper()
@@ -88,7 +88,7 @@ func TestSTMAbortContextEndsConflicts(t *testing.T) {
 	t.Parallel()
 	for _, l := range levels[:3] {
 		for _, last := range []int{1, 3} {
-			s, attempts := newSpace(t, server(t)), 0
+			s, attempts := newSTMFixture(t, server(t)), 0
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			_, err := concurrency.NewSTM(s.client, func(stm concurrency.STM) error {
@@ -108,7 +108,7 @@ func TestSTMAbortContextEndsConflicts(t *testing.T) {
 
 func TestSTMAbortContextBoundsARead(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	gate := s.faults.Hold(fault.Get, 1)
 	ctx, cancel := context.WithCancel(t.Context())
 	call := etcdtest.Go(func() error {
@@ -118,7 +118,7 @@ func TestSTMAbortContextBoundsARead(t *testing.T) {
 		}, concurrency.WithAbortContext(ctx))
 		return err
 	})
-	ended(t, gate.Reached(), "the read is under way")
+	requireClosed(t, gate.Reached(), "the read is under way")
 	require.True(t, call.Running())
 	cancel()
 	require.Equal(t, context.Canceled, call.Wait(t))
@@ -131,7 +131,7 @@ func TestSTMAbortContextIsReportedBesideTheErrorOfTheCommit(t *testing.T) {
 		rpctypes.ErrTimeoutDueToLeaderFail:                            context.Canceled,         // it ends meanwhile
 		status.Error(codes.DeadlineExceeded, "noticed by the server"): context.DeadlineExceeded, // first
 	} {
-		s := newSpace(t, server(t))
+		s := newSTMFixture(t, server(t))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		if cause == context.Canceled {
@@ -153,7 +153,7 @@ func TestSTMThatEndsBeforeTheCommitSendsNothing(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := newSpace(t, server(t))
+			s := newSTMFixture(t, server(t))
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			_, err := concurrency.NewSTM(s.client, func(stm concurrency.STM) error {
@@ -181,7 +181,7 @@ func TestSTMThatEndsBeforeTheCommitSendsNothing(t *testing.T) {
 
 func TestSTMAbortContextOfAClientMadeByHand(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	for _, opts := range [][]concurrency.STMOption{nil, {concurrency.WithAbortContext(t.Context())}} {
 		_, err := concurrency.NewSTM(&clientv3.Client{KV: s.client.KV}, write([]string{s.key("x")}), opts...)
 		require.NoError(t, err)
@@ -199,7 +199,7 @@ func TestSTMPrefetchThatFails(t *testing.T) {
 
 func TestSTMErrorsOfAReadAreReturnedAsTheyAre(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	reads := map[fault.Kind]func(stm concurrency.STM){
 		fault.Get: func(stm concurrency.STM) { stm.Rev(s.key("x")) },
 		fault.Txn: func(stm concurrency.STM) { stm.Get(s.key("x"), s.key("y")) },
@@ -220,7 +220,7 @@ func TestSTMErrorsOfAReadAreReturnedAsTheyAre(t *testing.T) {
 
 func TestSTMErrorsOfACommitAreReturnedAsTheyAre(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	for want, write := range map[error]func(stm concurrency.STM){
 		rpctypes.ErrEmptyKey:      func(stm concurrency.STM) { stm.Put("", "v") },
 		rpctypes.ErrLeaseNotFound: func(stm concurrency.STM) { stm.Put(s.key("x"), "v", clientv3.WithLease(1)) },
@@ -240,7 +240,7 @@ func TestSTMErrorsThatLeaveTheCommitUnknown(t *testing.T) {
 	} {
 		t.Run(what, func(t *testing.T) {
 			t.Parallel()
-			s := newSpace(t, server(t))
+			s := newSTMFixture(t, server(t))
 			s.faults.LoseAnswer(fault.Txn, 1, cause)
 			_, err := concurrency.NewSTM(s.client, func(stm concurrency.STM) error {
 				stm.Put(s.key("x"), stm.Get(s.key("x"))+"1")
@@ -258,7 +258,7 @@ func TestSTMErrorsOfAServerWithoutSpace(t *testing.T) {
 	if !server(t).Embedded() { // only those can be configured
 		return
 	}
-	s := newSpace(t, etcdtest.New(t, etcdtest.Config(func(_ int, cfg *embed.Config) { cfg.QuotaBackendBytes = 1 << 20 })))
+	s := newSTMFixture(t, etcdtest.New(t, etcdtest.Config(func(_ int, cfg *embed.Config) { cfg.QuotaBackendBytes = 1 << 20 })))
 	s.put(t, "old", "1")
 	for full := false; !full; {
 		_, err := s.outside.Put(t.Context(), "filler", strings.Repeat("x", 100<<10))
@@ -290,7 +290,7 @@ func TestSTMRetries(t *testing.T) {
 	t.Run("a read of several keys", func(t *testing.T) {
 		t.Parallel()
 		for _, l := range levels {
-			s := newSpace(t, server(t))
+			s := newSTMFixture(t, server(t))
 			s.put(t, "x", "1", "y", "2")
 			s.faults.LoseAnswers(fault.Txn, 2)
 			s.run(t, func(stm concurrency.STM, _ int) {
@@ -301,21 +301,21 @@ func TestSTMRetries(t *testing.T) {
 	})
 	t.Run("a commit that only compares", func(t *testing.T) {
 		t.Parallel()
-		s := newSpace(t, server(t))
+		s := newSTMFixture(t, server(t))
 		s.faults.LoseAnswers(fault.Txn, 2)
 		s.run(t, func(stm concurrency.STM, _ int) { stm.Get(s.key("x")) }, repeatable)
 		require.Equal(t, "Get 1, Txn 3", s.faults.String())
 	})
 	t.Run("an empty commit", func(t *testing.T) {
 		t.Parallel()
-		s := newSpace(t, server(t))
+		s := newSTMFixture(t, server(t))
 		s.faults.LoseAnswers(fault.Txn, 2)
 		s.run(t, func(concurrency.STM, int) {})
 		require.Equal(t, "Txn 3", s.faults.String())
 	})
 	t.Run("until the context ends", func(t *testing.T) {
 		t.Parallel()
-		s := newSpace(t, server(t))
+		s := newSTMFixture(t, server(t))
 		ctx, cancel := context.WithCancel(t.Context())
 		s.faults.After(fault.Txn, 2, func(error) { cancel() })
 		s.faults.LoseAnswers(fault.Txn, 1000)
@@ -342,7 +342,7 @@ func TestSTMFunctionPanics(t *testing.T) {
 	})
 	t.Run("after a read that failed", func(t *testing.T) {
 		t.Parallel()
-		s := newSpace(t, server(t))
+		s := newSTMFixture(t, server(t))
 		s.faults.Refuse(fault.Get, 1, codes.PermissionDenied, "etcdserver: permission denied")
 		require.PanicsWithValue(t, "own", func() {
 			concurrency.NewSTM(s.client, func(stm concurrency.STM) error {
@@ -363,7 +363,7 @@ func TestSTMFunctionRecovers(t *testing.T) {
 	for name, result := range map[string]error{"and returns nil": nil, "and returns an error": errOwn} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := newSpace(t, server(t))
+			s := newSTMFixture(t, server(t))
 			s.faults.Refuse(fault.Get, 1, codes.PermissionDenied, "etcdserver: permission denied")
 			_, err := concurrency.NewSTM(s.client, func(stm concurrency.STM) error {
 				stm.Put(s.key("z"), "z")
@@ -380,7 +380,7 @@ func TestSTMFunctionRecovers(t *testing.T) {
 	}
 	t.Run("inside another transaction, which does not take the error for its own", func(t *testing.T) {
 		t.Parallel()
-		s := newSpace(t, server(t))
+		s := newSTMFixture(t, server(t))
 		s.faults.Refuse(fault.Get, 1, codes.PermissionDenied, "etcdserver: permission denied")
 		_, err := concurrency.NewSTM(s.client, func(outer concurrency.STM) error {
 			concurrency.NewSTM(s.client, func(inner concurrency.STM) error {
@@ -398,7 +398,7 @@ func TestSTMFunctionRecovers(t *testing.T) {
 
 func TestSTMBadInput(t *testing.T) {
 	t.Parallel()
-	s, c := newSpace(t, server(t)), client(t)
+	s, c := newSTMFixture(t, server(t)), client(t)
 	apply := func(concurrency.STM) error {
 		t.Error("the function was run")
 		return nil
@@ -439,7 +439,7 @@ func TestSTMBadInput(t *testing.T) {
 
 func TestSTMUsedAfterItsFunction(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	var kept concurrency.STM
 	s.run(t, func(stm concurrency.STM, _ int) { kept = stm })
 	uses := []func(){
@@ -468,7 +468,7 @@ func TestSTMDeprecated(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := newSpace(t, server(t))
+			s := newSTMFixture(t, server(t))
 			s.put(t, "x", "0", "y", "0")
 			var seen []string
 			resp, err := tc.run(t.Context(), s.client, func(stm concurrency.STM) error {
@@ -498,7 +498,7 @@ func TestIsolationNumbers(t *testing.T) {
 	for i, l := range levels {
 		require.EqualValues(t, i, l.level, l.name)
 	}
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	attempts := s.run(t, func(stm concurrency.STM, attempt int) { // SerializableSnapshot by default
 		stm.Get(s.key("x"))
 		stm.Put(s.key("z"), "z")
@@ -516,29 +516,29 @@ func TestSTMConflicts(t *testing.T) {
 	reads := func(l concurrency.Isolation) bool { return l != concurrency.ReadCommitted }
 	strictly := func(l concurrency.Isolation) bool { return l == concurrency.SerializableSnapshot }
 
-	get := func(s *space, stm concurrency.STM) { stm.Get(s.key("b"), s.key("c")) }
-	update := func(s *space, stm concurrency.STM) { stm.Put(s.key("b"), stm.Get(s.key("b"))+"+") }
-	remove := func(s *space, stm concurrency.STM) { stm.Get(s.key("b")); stm.Del(s.key("b")) }
-	blind := func(s *space, stm concurrency.STM) { stm.Put(s.key("b"), "") }
-	putAfterRead := func(s *space, stm concurrency.STM) {
+	get := func(s *stmFixture, stm concurrency.STM) { stm.Get(s.key("b"), s.key("c")) }
+	update := func(s *stmFixture, stm concurrency.STM) { stm.Put(s.key("b"), stm.Get(s.key("b"))+"+") }
+	remove := func(s *stmFixture, stm concurrency.STM) { stm.Get(s.key("b")); stm.Del(s.key("b")) }
+	blind := func(s *stmFixture, stm concurrency.STM) { stm.Put(s.key("b"), "") }
+	putAfterRead := func(s *stmFixture, stm concurrency.STM) {
 		stm.Get("other")
 		stm.Put(s.key("b"), "")
 		stm.Put(s.key("c"), "")
 	}
-	delAfterRead := func(s *space, stm concurrency.STM) { stm.Get("other"); stm.Del(s.key("b")) }
+	delAfterRead := func(s *stmFixture, stm concurrency.STM) { stm.Get("other"); stm.Del(s.key("b")) }
 
-	whole := func(s *space, stm concurrency.STM) { stm.Range(s.all()) }
-	first := func(s *space, stm concurrency.STM) { stm.RangeN(s.key(""), s.key("z"), 1) }
-	pieces := func(s *space, stm concurrency.STM) {
+	whole := func(s *stmFixture, stm concurrency.STM) { stm.Range(s.all()) }
+	first := func(s *stmFixture, stm concurrency.STM) { stm.RangeN(s.key(""), s.key("z"), 1) }
+	pieces := func(s *stmFixture, stm concurrency.STM) {
 		stm.Range(s.key("e"), s.key("g"))
 		stm.Get(s.key("c"))
 		stm.Range(s.all())
 	}
-	blindRange := func(s *space, stm concurrency.STM) { stm.DelRange(s.all()) }
-	rangeAfterRead := func(s *space, stm concurrency.STM) { stm.Get("other"); stm.DelRange(s.all()) }
+	blindRange := func(s *stmFixture, stm concurrency.STM) { stm.DelRange(s.all()) }
+	rangeAfterRead := func(s *stmFixture, stm concurrency.STM) { stm.Get("other"); stm.DelRange(s.all()) }
 	for _, tc := range []struct {
 		name      string
-		apply     func(s *space, stm concurrency.STM)
+		apply     func(s *stmFixture, stm concurrency.STM)
 		interfere string
 		conflicts func(l concurrency.Isolation) bool
 	}{
@@ -580,7 +580,7 @@ func TestSTMConflicts(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
-			s := newSpace(t, server(t))
+			s := newSTMFixture(t, server(t))
 			for _, l := range levels {
 				_, err := s.outside.Delete(t.Context(), s.key(""), clientv3.WithPrefix())
 				require.NoError(t, err)
@@ -617,7 +617,7 @@ func TestSTMReadsThatAreNotPinnedAreLinearizable(t *testing.T) {
 	for _, l := range levels {
 		t.Run(l.name, func(t *testing.T) {
 			t.Parallel()
-			s := newSpace(t, server(t))
+			s := newSTMFixture(t, server(t))
 			kv := &strict{KV: s.client.KV}
 			s.client.KV = kv
 			s.run(t, func(stm concurrency.STM, _ int) {
@@ -633,7 +633,7 @@ func TestSTMDoesSomethingElseAfterAConflict(t *testing.T) {
 	t.Parallel()
 	t.Run("it only reads", func(t *testing.T) {
 		t.Parallel()
-		s := newSpace(t, server(t))
+		s := newSTMFixture(t, server(t))
 		rev := int64(0)
 		resp, err := concurrency.NewSTM(s.client, func(stm concurrency.STM) error {
 			if stm.Get(s.key("x")) == "" {
@@ -649,7 +649,7 @@ func TestSTMDoesSomethingElseAfterAConflict(t *testing.T) {
 	})
 	t.Run("it only writes", func(t *testing.T) {
 		t.Parallel()
-		s := newSpace(t, server(t))
+		s := newSTMFixture(t, server(t))
 		attempts := s.run(t, func(stm concurrency.STM, attempt int) {
 			if attempt == 1 {
 				stm.Get(s.key("x"))
@@ -667,12 +667,12 @@ func TestSTMDoesSomethingElseAfterAConflict(t *testing.T) {
 func TestSTMCompaction(t *testing.T) {
 	t.Parallel()
 	cluster := etcdtest.New(t) // a compaction affects all tests on a server
-	compact := func(t *testing.T, s *space, rev int64) {
+	compact := func(t *testing.T, s *stmFixture, rev int64) {
 		_, err := s.outside.Compact(t.Context(), rev)
 		require.NoError(t, err)
 	}
 	t.Run("between a conflict and a new read is another conflict", func(t *testing.T) {
-		s := newSpace(t, cluster)
+		s := newSTMFixture(t, cluster)
 		s.put(t, "x", "0", "y", "0")
 		attempts := s.run(t, func(stm concurrency.STM, attempt int) {
 			x := stm.Get(s.key("x"))
@@ -691,7 +691,7 @@ func TestSTMCompaction(t *testing.T) {
 		require.Equal(t, 3, attempts)
 	})
 	t.Run("a function that recovers it is run again", func(t *testing.T) {
-		s := newSpace(t, cluster)
+		s := newSTMFixture(t, cluster)
 		s.put(t, "x", "0")
 		attempts := s.run(t, func(stm concurrency.STM, attempt int) {
 			stm.Get(s.key("x"))
@@ -709,7 +709,7 @@ func TestSTMCompaction(t *testing.T) {
 
 func TestSTMFutureRevision(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	s.put(t, "x", "0", "y", "0", "z", "0")
 	s.faults.FutureRevision(2) // what a lagging member says of pinned reads
 	attempts := s.run(t, func(stm concurrency.STM, _ int) {
@@ -729,7 +729,7 @@ func TestSTMHeaders(t *testing.T) {
 	if !server(t).Embedded() { // only those can be parted
 		return
 	}
-	i := newIsland(t, false)
+	i := newPartitionedCluster(t, false)
 	c := i.MemberClient(t, i.member)
 	f := counted(t, c)
 	key := prefix(t)
@@ -783,7 +783,7 @@ func (b *behind) Get(ctx context.Context, key string, opts ...clientv3.OpOption)
 // The first range is read in two parts, and the second range between them.
 func TestReadCommittedOfTwoRangesHasTheNewestHeader(t *testing.T) {
 	t.Parallel()
-	s, second := newSpace(t, server(t)), newSpace(t, server(t))
+	s, second := newSTMFixture(t, server(t)), newSTMFixture(t, server(t))
 	s.fill(t, 4100, "")
 	c := s.cluster.Client(t)
 	c.KV = &behind{KV: s.client.KV, before: func() { second.put(t, "key", "new") }}
@@ -800,7 +800,7 @@ func TestReadCommittedOfTwoRangesHasTheNewestHeader(t *testing.T) {
 
 func TestSTMLimitCountsCheckedKeysAndRanges(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	s.fill(t, 3, "v")
 	_, err := concurrency.NewSTM(s.client, func(stm concurrency.STM) error {
 		stm.Range(s.all())
@@ -816,15 +816,15 @@ func TestSTMLimitCountsCheckedKeysAndRanges(t *testing.T) {
 
 func TestSTMLimitHasReadsFetchedInParts(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	s.run(t, func(stm concurrency.STM, _ int) { stm.Get(s.keys(5)...) }, concurrency.WithMaxTxnOps(2))
 	require.Equal(t, 3, s.faults.KV())
 }
 
 // limited is a space on a server that has a limit of its own.
-func limited(tb testing.TB, n uint) *space {
+func limited(tb testing.TB, n uint) *stmFixture {
 	tb.Helper()
-	return newSpace(tb, etcdtest.New(tb, etcdtest.Config(func(_ int, cfg *embed.Config) { cfg.MaxTxnOps = n })))
+	return newSTMFixture(tb, etcdtest.New(tb, etcdtest.Config(func(_ int, cfg *embed.Config) { cfg.MaxTxnOps = n })))
 }
 
 func TestSTMLimitOfTheServerThatIsHigherIsUsed(t *testing.T) {
@@ -891,7 +891,7 @@ func TestSTMSizes(t *testing.T) {
 			}
 			t.Run(what+" "+name, func(t *testing.T) {
 				t.Parallel()
-				s := newSpace(t, server(t))
+				s := newSTMFixture(t, server(t))
 				_, err := concurrency.NewSTM(s.client, func(stm concurrency.STM) error { apply(stm, s.key("x")); return nil })
 				tc.want(t, err)
 				require.Empty(t, etcdtest.Keys(t, s.outside, s.name))
@@ -900,7 +900,7 @@ func TestSTMSizes(t *testing.T) {
 	}
 	t.Run("an answer over the client's limit leaves the commit unknown", func(t *testing.T) {
 		t.Parallel()
-		s := newSpace(t, server(t))
+		s := newSTMFixture(t, server(t))
 		s.put(t, "x", strings.Repeat("x", 4<<10))
 		config := etcdtest.ClientConfig(server(t).Endpoints()...)
 		config.MaxCallSendMsgSize, config.MaxCallRecvMsgSize = 1<<10, 1<<10
@@ -924,12 +924,12 @@ func putParts(stm concurrency.STM, key, text string) {
 }
 
 // all is the interval of the space's keys.
-func (s *space) all() (begin, end string) {
+func (s *stmFixture) all() (begin, end string) {
 	return s.key(""), clientv3.GetPrefixRangeEnd(s.key(""))
 }
 
 // fill puts n keys, whose names have their order.
-func (s *space) fill(tb testing.TB, n int, value string) {
+func (s *stmFixture) fill(tb testing.TB, n int, value string) {
 	tb.Helper()
 	for i := 0; i < n; i += 128 {
 		var ops []clientv3.Op
@@ -943,7 +943,7 @@ func (s *space) fill(tb testing.TB, n int, value string) {
 
 func TestRangeShowsAllThatIsStoredWithAKey(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	id := granted(t, s.outside, 60)
 	_, err := s.outside.Put(t.Context(), s.key("a"), "1", clientv3.WithLease(id))
 	require.NoError(t, err)
@@ -965,7 +965,7 @@ func TestRangeShowsAllThatIsStoredWithAKey(t *testing.T) {
 // given, and its caller the response: nobody else sees that.
 func TestTransactionsShareNoMemoryWithTheirCallers(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	s.put(t, "a", "a", "n", "0")
 	inside, out := make(chan struct{}), make(chan struct{})
 	var first, second []string // the values of a
@@ -984,7 +984,7 @@ func TestTransactionsShareNoMemoryWithTheirCallers(t *testing.T) {
 		})
 		return err
 	})
-	ended(t, inside, "the second attempt")
+	requireClosed(t, inside, "the second attempt")
 	resp, err := concurrency.NewSTM(s.client, func(stm concurrency.STM) error {
 		increment(stm, s.key("n"))
 		for range 2 {
@@ -1009,7 +1009,7 @@ func TestTransactionsShareNoMemoryWithTheirCallers(t *testing.T) {
 
 func TestRangeOfAllKeys(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, etcdtest.New(t))
+	s := newSTMFixture(t, etcdtest.New(t))
 	s.put(t, "a", "1")
 	_, err := s.outside.Put(t.Context(), "\xff", "2")
 	require.NoError(t, err)
@@ -1034,7 +1034,7 @@ func TestRangeOfAllKeys(t *testing.T) {
 
 func TestRangeN(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	s.put(t, "b", "1", "d", "2", "f", "3", "h", "4")
 	s.run(t, func(stm concurrency.STM, _ int) {
 		begin, end := s.all()
@@ -1051,7 +1051,7 @@ func TestRangeN(t *testing.T) {
 // The commit compares ranges within a range that was prefetched together, however many they are.
 func TestRangesWithinARangeThatIsKnown(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	attempts := s.run(t, func(stm concurrency.STM, attempt int) {
 		for i := range 200 {
 			p := s.key(fmt.Sprintf("%03d/", i))
@@ -1068,7 +1068,7 @@ func TestRangesWithinARangeThatIsKnown(t *testing.T) {
 // The figures are exact.
 func TestRangeCosts(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	s.fill(t, 5000, "v")
 	costs := func(what string, calls int, apply func(stm concurrency.STM, attempt int), opts ...concurrency.STMOption) {
 		t.Helper()
@@ -1122,7 +1122,7 @@ func TestRangeInPartsIsOfOneRevision(t *testing.T) {
 	for _, l := range levels {
 		t.Run(l.name, func(t *testing.T) {
 			t.Parallel()
-			s := newSpace(t, server(t))
+			s := newSTMFixture(t, server(t))
 			s.fill(t, 4100, "old")
 			s.put(t, "000000", "old", "004099", "old")
 			change := func() { s.put(t, "000000", "new", "004099", "new") }
@@ -1148,7 +1148,7 @@ func TestRangeInPartsIsOfOneRevision(t *testing.T) {
 	t.Run("a compaction between them starts another attempt", func(t *testing.T) {
 		t.Parallel()
 		for _, l := range levels {
-			s := newSpace(t, etcdtest.New(t))
+			s := newSTMFixture(t, etcdtest.New(t))
 			s.fill(t, 4100, "old")
 			s.faults.Before(fault.Get, 2, func() {
 				_, err := s.outside.Compact(t.Context(), s.put(t, "000000", "new", "004099", "new"))
@@ -1173,7 +1173,7 @@ func TestRangeInPartsIsOfOneRevision(t *testing.T) {
 func TestRangeThatGrowsPastTheServersLimitBetweenAttempts(t *testing.T) {
 	t.Parallel()
 	for _, l := range levels[:2] {
-		s, attempts := newSpace(t, server(t)), 0
+		s, attempts := newSTMFixture(t, server(t)), 0
 		s.fill(t, 126, "v")
 		_, err := concurrency.NewSTM(s.client, func(stm concurrency.STM) error {
 			attempts++
@@ -1190,7 +1190,7 @@ func TestRangeThatGrowsPastTheServersLimitBetweenAttempts(t *testing.T) {
 }
 
 // small is a client of the space whose messages are small.
-func (s *space) small(tb testing.TB) *clientv3.Client {
+func (s *stmFixture) small(tb testing.TB) *clientv3.Client {
 	tb.Helper()
 	config := etcdtest.ClientConfig(server(tb).Endpoints()...)
 	config.MaxCallSendMsgSize, config.MaxCallRecvMsgSize = 4<<10, 8<<10
@@ -1203,7 +1203,7 @@ func (s *space) small(tb testing.TB) *clientv3.Client {
 
 func TestRangeOverTheClientsSizeIsReadInSmallerParts(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	s.fill(t, 50, strings.Repeat("x", 1<<10))
 	c := s.small(t)
 	for _, opts := range [][]concurrency.STMOption{nil, {
@@ -1219,7 +1219,7 @@ func TestRangeOverTheClientsSizeIsReadInSmallerParts(t *testing.T) {
 
 func TestRangeOfAKeyThatFitsIntoNoAnswer(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	s.put(t, "a", "1", "b", strings.Repeat("x", 9<<10))
 	_, err := concurrency.NewSTM(s.small(t), func(stm concurrency.STM) error {
 		stm.Range(s.all())
@@ -1285,7 +1285,7 @@ func TestSTMOnWrappedClients(t *testing.T) {
 
 // waiting starts a transaction that waits until seen returns "" no more, and then writes what it has returned
 // to "out".
-func (s *space) waiting(seen func(stm concurrency.STM) string, opts ...concurrency.STMOption) *etcdtest.Call {
+func (s *stmFixture) waiting(seen func(stm concurrency.STM) string, opts ...concurrency.STMOption) *etcdtest.Call {
 	return etcdtest.Go(func() error {
 		_, err := concurrency.NewSTM(s.client, func(stm concurrency.STM) error {
 			value := seen(stm)
@@ -1300,22 +1300,24 @@ func (s *space) waiting(seen func(stm concurrency.STM) string, opts ...concurren
 }
 
 // blocked waits until the transaction waits, by n watches.
-func (s *space) blocked(t *testing.T, n int) {
+func (s *stmFixture) blocked(t *testing.T, n int) {
 	t.Helper()
 	etcdtest.Eventually(t, func() bool { return s.faults.Count(fault.Watch) == n }, "%d watches", n)
 }
 
 // two, full and vacant are what the transactions of TestRetry wait for. They return "" until it has happened.
-func (s *space) two(stm concurrency.STM) string { return stm.Get(s.key("a")) + stm.Get(s.key("b")) }
+func (s *stmFixture) two(stm concurrency.STM) string {
+	return stm.Get(s.key("a")) + stm.Get(s.key("b"))
+}
 
-func (s *space) full(stm concurrency.STM) string {
+func (s *stmFixture) full(stm concurrency.STM) string {
 	if kvs := stm.Range(s.key("a"), s.key("c")); len(kvs) != 1 {
 		return string(kvs[0].Value)
 	}
 	return ""
 }
 
-func (s *space) vacant(stm concurrency.STM) string {
+func (s *stmFixture) vacant(stm concurrency.STM) string {
 	if _, found := stm.Lookup(s.key("a")); found {
 		return ""
 	}
@@ -1323,37 +1325,37 @@ func (s *space) vacant(stm concurrency.STM) string {
 }
 
 var retries = map[string]struct {
-	seen    func(s *space, stm concurrency.STM) string
+	seen    func(s *stmFixture, stm concurrency.STM) string
 	watches int
 	before  []string
-	change  func(t *testing.T, s *space)
+	change  func(t *testing.T, s *stmFixture)
 	want    string
 	calls   string // after the change, at levels with a snapshot
 }{
 	"a key is created": {
-		(*space).two, 2, nil,
-		func(t *testing.T, s *space) { s.put(t, "b", "1") },
+		(*stmFixture).two, 2, nil,
+		func(t *testing.T, s *stmFixture) { s.put(t, "b", "1") },
 		"1",
 		"Get 2, Txn 1",
 	},
 	"a key is created in a range": {
-		(*space).full, 1,
+		(*stmFixture).full, 1,
 		[]string{"b", "1"},
-		func(t *testing.T, s *space) { s.put(t, "a", "2") },
+		func(t *testing.T, s *stmFixture) { s.put(t, "a", "2") },
 		"2",
 		"Txn 1",
 	},
 	"a key is deleted": {
-		(*space).vacant, 1,
+		(*stmFixture).vacant, 1,
 		[]string{"a", "1"},
-		func(t *testing.T, s *space) { s.del(t, "a") },
+		func(t *testing.T, s *stmFixture) { s.del(t, "a") },
 		"deleted",
 		"Txn 1",
 	},
 	"several revisions at once": {
-		(*space).full, 1,
+		(*stmFixture).full, 1,
 		[]string{"b", "1"},
-		func(t *testing.T, s *space) { s.put(t, "b", "2"); s.put(t, "a", "3") },
+		func(t *testing.T, s *stmFixture) { s.put(t, "b", "2"); s.put(t, "a", "3") },
 		"3",
 		"",
 	},
@@ -1365,7 +1367,7 @@ func TestRetry(t *testing.T) {
 	for name, tc := range retries {
 		for _, l := range levels[:3] {
 			t.Run(name+", at "+l.name, func(t *testing.T) {
-				s := newSpace(t, cluster)
+				s := newSTMFixture(t, cluster)
 				if tc.before != nil {
 					s.put(t, tc.before...)
 				}
@@ -1393,17 +1395,17 @@ func TestRetry(t *testing.T) {
 // A comparison when the watch begins shows what has changed between the read and the watch.
 func TestRetryMissesNothingBeforeTheWatch(t *testing.T) {
 	t.Parallel()
-	for name, change := range map[string]func(t *testing.T, s *space){
-		"put":     func(t *testing.T, s *space) { s.put(t, "a", "changed") },
-		"deleted": func(t *testing.T, s *space) { s.del(t, "a") },
-		"in front": func(t *testing.T, s *space) {
+	for name, change := range map[string]func(t *testing.T, s *stmFixture){
+		"put":     func(t *testing.T, s *stmFixture) { s.put(t, "a", "changed") },
+		"deleted": func(t *testing.T, s *stmFixture) { s.del(t, "a") },
+		"in front": func(t *testing.T, s *stmFixture) {
 			s.put(t, "A", "created in the range")
 		},
 	} {
 		for _, l := range levels[:3] {
 			t.Run(name+", at "+l.name, func(t *testing.T) {
 				t.Parallel()
-				s := newSpace(t, server(t))
+				s := newSTMFixture(t, server(t))
 				s.put(t, "a", "1", "b", "2")
 				s.faults.Before(fault.Watch, 1, func() { change(t, s) })
 				call := s.waiting(func(stm concurrency.STM) string {
@@ -1421,7 +1423,7 @@ func TestRetryMissesNothingBeforeTheWatch(t *testing.T) {
 	}
 	t.Run("other writes in the gap end nothing", func(t *testing.T) {
 		t.Parallel()
-		s := newSpace(t, server(t))
+		s := newSTMFixture(t, server(t))
 		s.faults.Before(fault.Watch, 1, func() { s.put(t, "other", "x") })
 		call := s.waiting(func(stm concurrency.STM) string { return stm.Get(s.key("a")) })
 		etcdtest.Eventually(t, func() bool { return s.faults.Count(fault.Txn) == 1 }, "the comparison")
@@ -1434,7 +1436,7 @@ func TestRetryMissesNothingBeforeTheWatch(t *testing.T) {
 
 func TestRetryIsNotWokenByWhatWasOnlyWritten(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	// Between the read and the watch, so that the keys are compared when the watch begins.
 	s.faults.Before(fault.Watch, 1, func() { s.put(t, "written", "outside") })
 	runs := 0
@@ -1458,15 +1460,15 @@ func TestRetryIsNotWokenByWhatWasOnlyWritten(t *testing.T) {
 
 func TestRetryContinuesAfter(t *testing.T) {
 	t.Parallel()
-	wait := func(s *space) *etcdtest.Call {
+	wait := func(s *stmFixture) *etcdtest.Call {
 		return s.waiting(func(stm concurrency.STM) string { return stm.Get(s.key("a")) })
 	}
 	t.Run("a watch that breaks, and comparisons without an answer", func(t *testing.T) {
 		t.Parallel()
-		s := newSpace(t, server(t))
+		s := newSTMFixture(t, server(t))
 		gate := s.faults.BreakWatch(1, rpctypes.ErrNoLeader)
 		call := wait(s)
-		ended(t, gate.Reached(), "the watch")
+		requireClosed(t, gate.Reached(), "the watch")
 		s.put(t, "other", "x")
 		s.faults.Reset()
 		s.faults.LoseAnswers(fault.Txn, 2)
@@ -1478,7 +1480,7 @@ func TestRetryContinuesAfter(t *testing.T) {
 	})
 	t.Run("a compaction", func(t *testing.T) {
 		t.Parallel()
-		s := newSpace(t, etcdtest.New(t))
+		s := newSTMFixture(t, etcdtest.New(t))
 		s.faults.CompactBeforeWatch(1, s.key("other"))
 		call := wait(s)
 		etcdtest.Eventually(t, func() bool { return s.faults.Count(fault.Txn) == 1 }, "the comparison")
@@ -1487,7 +1489,7 @@ func TestRetryContinuesAfter(t *testing.T) {
 	})
 	t.Run("a lower limit of operations", func(t *testing.T) {
 		t.Parallel()
-		s := newSpace(t, server(t))
+		s := newSTMFixture(t, server(t))
 		s.faults.Before(fault.Watch, 1, func() { s.put(t, "199", "1") })
 		call := s.waiting(func(stm concurrency.STM) string {
 			if stm.Get(s.keys(200)...); stm.Get(s.key("199")) == "" {
@@ -1503,7 +1505,7 @@ func TestRetryContinuesAfter(t *testing.T) {
 	})
 	t.Run("no fault that stays", func(t *testing.T) {
 		t.Parallel()
-		s := newSpace(t, server(t))
+		s := newSTMFixture(t, server(t))
 		s.faults.Before(fault.Watch, 1, func() { s.put(t, "other", "x") })
 		s.faults.Refuse(fault.Txn, 1, codes.PermissionDenied, "etcdserver: permission denied")
 		require.Equal(t, rpctypes.ErrPermissionDenied, wait(s).Wait(t))
@@ -1514,7 +1516,7 @@ func TestRetryEnds(t *testing.T) {
 	t.Parallel()
 	t.Run("with the abort context", func(t *testing.T) {
 		t.Parallel()
-		s := newSpace(t, server(t))
+		s := newSTMFixture(t, server(t))
 		ctx, cancel := context.WithCancel(t.Context())
 		// Each may notice the end by its watch, by its comparison or by the context.
 		const many = 8
@@ -1532,7 +1534,7 @@ func TestRetryEnds(t *testing.T) {
 	})
 	t.Run("with an error at ReadCommitted, and nothing is committed", func(t *testing.T) {
 		t.Parallel()
-		s, attempts := newSpace(t, server(t)), 0
+		s, attempts := newSTMFixture(t, server(t)), 0
 		resp, err := concurrency.NewSTM(s.client, func(stm concurrency.STM) error {
 			attempts++
 			stm.Put(s.key("out"), stm.Get(s.key("a")))
@@ -1546,7 +1548,7 @@ func TestRetryEnds(t *testing.T) {
 	})
 	t.Run("no attempt that recovers it in a commit", func(t *testing.T) {
 		t.Parallel()
-		s := newSpace(t, server(t))
+		s := newSTMFixture(t, server(t))
 		call := s.waiting(func(stm concurrency.STM) string {
 			if stm.Get(s.key("a")) != "" {
 				return "1"
@@ -1574,7 +1576,7 @@ func TestAttempts(t *testing.T) {
 	for _, l := range levels {
 		t.Run(l.name, func(t *testing.T) {
 			t.Parallel()
-			s, own := newSpace(t, server(t)), errors.New("own")
+			s, own := newSTMFixture(t, server(t)), errors.New("own")
 			s.put(t, "a", "1", "r/1", "1", "r/2", "2")
 			var met []concurrency.Attempt
 			_, err := concurrency.NewSTM(s.client, func(stm concurrency.STM) error {
@@ -1624,7 +1626,7 @@ func TestAttempts(t *testing.T) {
 	}
 	t.Run("of a key that is only written", func(t *testing.T) {
 		t.Parallel()
-		s := newSpace(t, server(t))
+		s := newSTMFixture(t, server(t))
 		var met []concurrency.Attempt
 		s.run(t, func(stm concurrency.STM, attempt int) {
 			stm.Get(s.key("a"))
@@ -1641,7 +1643,7 @@ func TestAttempts(t *testing.T) {
 func TestWithMaxAttempts(t *testing.T) {
 	t.Parallel()
 	for _, l := range levels[:3] {
-		s, attempts := newSpace(t, server(t)), 0
+		s, attempts := newSTMFixture(t, server(t)), 0
 		_, err := concurrency.NewSTM(s.client, func(stm concurrency.STM) error {
 			attempts++
 			stm.Put(s.key("out"), stm.Get(s.key("a")))
@@ -1665,7 +1667,7 @@ func TestWithMaxAttempts(t *testing.T) {
 // A transaction within a transaction is one of its own.
 func TestTransactionsNest(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	var inner []concurrency.Attempt
 	outer := s.run(t, func(stm concurrency.STM, attempt int) {
 		stm.Get(s.key("a"))
@@ -1705,7 +1707,7 @@ func TestTransactionsOfOneClientTakeTurns(t *testing.T) {
 			continue
 		}
 		t.Run(l.name, func(t *testing.T) {
-			s := newSpace(t, server(t))
+			s := newSTMFixture(t, server(t))
 			const workers, each = 6, 30
 			var wg sync.WaitGroup
 			for range workers {
@@ -1731,7 +1733,7 @@ func TestTransactionsOfOneClientTakeTurns(t *testing.T) {
 
 // hog starts a transaction that conflicts over a key, and whose function runs, in its second attempt, until
 // leave is called.
-func hog(t *testing.T, s *space, key string) (attempts *int, leave func()) {
+func hog(t *testing.T, s *stmFixture, key string) (attempts *int, leave func()) {
 	t.Helper()
 	inside, out := make(chan struct{}), make(chan struct{})
 	attempts = new(int)
@@ -1750,7 +1752,7 @@ func hog(t *testing.T, s *space, key string) (attempts *int, leave func()) {
 		})
 		return err
 	})
-	ended(t, inside, "the second attempt did not begin")
+	requireClosed(t, inside, "the second attempt did not begin")
 	return attempts, func() {
 		close(out)
 		require.NoError(t, call.Wait(t))
@@ -1765,7 +1767,7 @@ func TestARunningFunctionDelaysNoOtherTransaction(t *testing.T) {
 	} {
 		t.Run(key, func(t *testing.T) {
 			t.Parallel()
-			s := newSpace(t, server(t))
+			s := newSTMFixture(t, server(t))
 			made, leave := hog(t, s, s.key("the same key"))
 			for range 10 {
 				s.run(t, func(stm concurrency.STM, _ int) { increment(stm, s.key(key)) })
@@ -1783,7 +1785,7 @@ func TestATransactionUsesWhatTheOneBeforeHasLeft(t *testing.T) {
 		if !l.checkReads {
 			continue
 		}
-		s := newSpace(t, server(t))
+		s := newSTMFixture(t, server(t))
 		made, leave := hog(t, s, s.key("n"))
 		s.run(t, func(stm concurrency.STM, _ int) { increment(stm, s.key("n")) }, concurrency.WithIsolation(l.level))
 		s.faults.Reset()
@@ -1796,7 +1798,7 @@ func TestATransactionUsesWhatTheOneBeforeHasLeft(t *testing.T) {
 
 func TestAPanicDelaysNoOtherTransaction(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	for range 3 {
 		attempts := 0
 		require.PanicsWithValue(t, "out", func() {
@@ -1824,7 +1826,7 @@ func TestAPanicDelaysNoOtherTransaction(t *testing.T) {
 // The commit of a transaction is not answered, because its member has stopped responding.
 func TestACommitWithoutAnAnswerDelaysNoOtherTransaction(t *testing.T) {
 	t.Parallel()
-	s := newSpace(t, server(t))
+	s := newSTMFixture(t, server(t))
 	_, leave := hog(t, s, s.key("n")) // a conflict over the key, for as long as this runs
 	add := func(ctx context.Context) error {
 		_, err := concurrency.NewSTM(s.client, func(stm concurrency.STM) error {
@@ -1836,7 +1838,7 @@ func TestACommitWithoutAnAnswerDelaysNoOtherTransaction(t *testing.T) {
 	silent := s.faults.Hold(fault.Txn, 1)
 	ctx, cancel := context.WithCancel(t.Context())
 	stuck := etcdtest.Go(func() error { return add(ctx) })
-	ended(t, silent.Reached(), "the commit")
+	requireClosed(t, silent.Reached(), "the commit")
 	var others []*etcdtest.Call
 	for range 3 {
 		others = append(others, etcdtest.Go(func() error { return add(t.Context()) }))
@@ -2524,14 +2526,14 @@ func BenchmarkSTM(b *testing.B) {
 }
 
 // exists is a guard like those of IsOwner and IsLeader.
-func (s *space) exists(k string) clientv3.Cmp {
+func (s *stmFixture) exists(k string) clientv3.Cmp {
 	return clientv3.Compare(clientv3.CreateRevision(s.key(k)), "!=", 0)
 }
 
 func TestWithGuardThatHolds(t *testing.T) {
 	t.Parallel()
 	for _, l := range levels {
-		s, level := newSpace(t, server(t)), concurrency.WithIsolation(l.level)
+		s, level := newSTMFixture(t, server(t)), concurrency.WithIsolation(l.level)
 		s.put(t, "guard", "g", "x", "0")
 		guards := concurrency.WithGuard(s.exists("guard"), s.exists("x"))
 		attempts := s.run(t, func(stm concurrency.STM, attempt int) {
@@ -2553,7 +2555,7 @@ func TestWithGuardThatFails(t *testing.T) {
 	for _, l := range levels {
 		t.Run(l.name, func(t *testing.T) {
 			t.Parallel()
-			s := newSpace(t, server(t))
+			s := newSTMFixture(t, server(t))
 			update := func(stm concurrency.STM) { stm.Put(s.key("z"), stm.Get(s.key("x"))) }
 			for name, apply := range map[string]func(stm concurrency.STM, attempt int){
 				"an update":          func(stm concurrency.STM, _ int) { update(stm); s.del(t, "guard") },
@@ -2595,7 +2597,7 @@ func TestWithGuardThatFails(t *testing.T) {
 func TestWithGuardCountsInTheLimit(t *testing.T) {
 	t.Parallel()
 	for _, l := range levels {
-		s := newSpace(t, server(t))
+		s := newSTMFixture(t, server(t))
 		for _, size := range []struct{ reads, writes, guards int }{
 			{126, 1, 1}, {127, 1, 1}, {128, 1, 1}, {0, 127, 1}, {0, 128, 1}, {0, 1, 64}, {0, 1, 65}, {0, 1, 129}, {30, 1, 49}, {30, 1, 50},
 		} {

@@ -303,7 +303,7 @@ func TestTraceDeadline(t *testing.T) {
 			require.NoError(t, m.Lock(t.Context()))
 		}
 		n.Stall(time.Minute)
-		ended(t, s.Done(), "the session")
+		requireClosed(t, s.Done(), "the session")
 		require.Equal(t, concurrency.ErrDeadline, context.Cause(s.Ctx()))
 		etcdtest.Eventually(t, func() bool { return len(r.of("Lost")) == 2 }, "both losses are reported")
 		for _, e := range r.of("Lost") {
@@ -421,7 +421,7 @@ func TestTraceRepeatedCall(t *testing.T) {
 	})
 	t.Run("of a transaction", func(t *testing.T) {
 		t.Parallel()
-		s, r := newSpace(t, server(t)), &record{}
+		s, r := newSTMFixture(t, server(t)), &record{}
 		s.faults.Refuse(fault.Txn, 1, codes.Unavailable, "etcdserver: leader changed")
 		_, err := concurrency.NewSTM(s.client, func(stm concurrency.STM) error {
 			stm.Get(s.key("a"), s.key("b"))
@@ -508,7 +508,7 @@ func TestSlowHookHoldsUpNoSession(t *testing.T) {
 		require.NoError(t, m.Lock(t.Context()))
 		n.Stall(time.Minute)
 		began := time.Now()
-		ended(t, s.Done(), "the session")
+		requireClosed(t, s.Done(), "the session")
 		require.LessOrEqual(t, time.Since(began), 3*time.Second)
 		close(slow)
 		etcdtest.Eventually(t, func() bool { return len(r.of("Ended")) == 1 && len(r.of("Lost")) == 2 },
@@ -542,9 +542,9 @@ func TestHooksMayUseGetters(t *testing.T) {
 		r.one(t, "CleanedUp")
 		require.NoError(t, m.Lock(t.Context()))
 		n.Stall(time.Minute)
-		ended(t, s.Done(), "the session")
+		requireClosed(t, s.Done(), "the session")
 		r.one(t, "Lost")
-		require.Error(t, m.Do(t.Context(), none(t)))
+		require.Error(t, m.Do(t.Context(), mustNotRun(t)))
 		r.one(t, "GaveUp")
 	})
 }
@@ -561,7 +561,7 @@ func TestCloseWaitsForHooks(t *testing.T) {
 	l := newLockTest(t, r.option())
 	call := etcdtest.Go(l.session.Close)
 	<-begun
-	ended(t, l.session.Done(), "the session does not wait")
+	requireClosed(t, l.session.Done(), "the session does not wait")
 	etcdtest.Eventually(t, func() bool { return !lives(t, l.outside, l.session.Lease()) }, "nor does the revocation")
 	require.True(t, call.Running())
 	close(slow)
@@ -598,7 +598,7 @@ func TestHookThatHangsHoldsUpNoLock(t *testing.T) {
 		m, other := concurrency.NewMutex(s, "name"), concurrency.NewMutex(s, "name")
 		begun := time.Now()
 		first := etcdtest.Go(func() error { return m.Lock(ctx) })
-		ended(t, hangs, "Acquired is called")
+		requireClosed(t, hangs, "Acquired is called")
 		require.NoError(t, other.Lock(ctx))
 		require.NoError(t, other.Unlock(ctx))
 		require.NoError(t, m.Lock(ctx))
@@ -642,7 +642,7 @@ func TestHookThatPanicsLeavesNoKey(t *testing.T) {
 		t.Parallel()
 		r := panics("Acquired")
 		l := newLockTest(t, r.option())
-		panicsIn(t, func() error { return l.mutex.Do(t.Context(), none(t)) })
+		panicsIn(t, func() error { return l.mutex.Do(t.Context(), mustNotRun(t)) })
 		l.waitKeys(t, 0)
 		require.Equal(t, []string{"Joined", "Released"}, r.names())
 		require.False(t, l.owns(t, l.mutex))

@@ -141,9 +141,9 @@ func stalled(tb testing.TB) (*fault.Proxy, *clientv3.Client) {
 	return p, c
 }
 
-// guest enables authentication on the cluster, and returns the client of a user who may only read and write keys with the
+// restrictedClient enables authentication on the cluster, and returns the client of a user who may only read and write keys with the
 // prefix.
-func guest(tb testing.TB, c *etcdtest.Cluster, prefix string) *clientv3.Client {
+func restrictedClient(tb testing.TB, c *etcdtest.Cluster, prefix string) *clientv3.Client {
 	tb.Helper()
 	ctx, root := context.Background(), c.Client(tb)
 	var err error
@@ -277,8 +277,8 @@ func counted(tb testing.TB, client *clientv3.Client) *fault.Faults {
 	return f
 }
 
-// ended waits until the channel is closed, and fails the test after 30 seconds.
-func ended(tb testing.TB, done <-chan struct{}, msg string, args ...any) {
+// requireClosed waits until the channel is closed, and fails the test after 30 seconds.
+func requireClosed(tb testing.TB, done <-chan struct{}, msg string, args ...any) {
 	tb.Helper()
 	select {
 	case <-done:
@@ -430,7 +430,7 @@ func (l *lockTest) givesUp(tb testing.TB, n int, take func(context.Context) erro
 	join := l.faults.HoldAnswer(fault.Txn, 1)
 	ctx, cancel := context.WithCancel(tb.Context())
 	call := etcdtest.Go(func() error { return take(ctx) })
-	ended(tb, join.Reached(), "the join")
+	requireClosed(tb, join.Reached(), "the join")
 	l.waitKeys(tb, n)
 	cancel()
 	require.Equal(tb, context.Canceled, call.Wait(tb))
@@ -442,7 +442,7 @@ func (l *lockTest) waiting(tb testing.TB, ctx context.Context, m *concurrency.Mu
 	begun := watchBegins(l.faults, 1)
 	call := etcdtest.Go(func() error { return m.Lock(ctx) })
 	l.waitKeys(tb, n)
-	ended(tb, begun, "the watch")
+	requireClosed(tb, begun, "the watch")
 	return call
 }
 
@@ -634,28 +634,28 @@ func taken(
 // cause waits for the end of ctx and returns its cause.
 func cause(tb testing.TB, ctx context.Context) error {
 	tb.Helper()
-	ended(tb, ctx.Done(), "the end of a context")
+	requireClosed(tb, ctx.Done(), "the end of a context")
 	require.Error(tb, ctx.Err())
 	return context.Cause(ctx)
 }
 
 var errWork = errors.New("the work has failed")
 
-// none returns a function that must not be called.
-func none(tb testing.TB) func(context.Context) error {
+// mustNotRun returns a function that must not be called.
+func mustNotRun(tb testing.TB) func(context.Context) error {
 	return func(context.Context) error {
 		tb.Error("work was run")
 		return nil
 	}
 }
 
-// unled is none for RunLeader.
-func unled(tb testing.TB) func(context.Context, *concurrency.Election) error {
-	return func(ctx context.Context, _ *concurrency.Election) error { return none(tb)(ctx) }
+// mustNotLead returns a work function that fails the test if it is called.
+func mustNotLead(tb testing.TB) func(context.Context, *concurrency.Election) error {
+	return func(ctx context.Context, _ *concurrency.Election) error { return mustNotRun(tb)(ctx) }
 }
 
-// ballot is a test of one election.
-type ballot struct {
+// electionFixture is a test of one election.
+type electionFixture struct {
 	name     string
 	client   *clientv3.Client
 	faults   *fault.Faults // of client
@@ -664,15 +664,15 @@ type ballot struct {
 	outside  *clientv3.Client // another client, without faults
 }
 
-func newBallot(tb testing.TB, c *etcdtest.Cluster) *ballot {
+func newElectionFixture(tb testing.TB, c *etcdtest.Cluster) *electionFixture {
 	tb.Helper()
-	return newBallotOf(tb, c.Client(tb), c.Client(tb))
+	return newElectionFixtureOf(tb, c.Client(tb), c.Client(tb))
 }
 
-// newBallotOf is newBallot for clients in virtual time.
-func newBallotOf(tb testing.TB, client, outside *clientv3.Client) *ballot {
+// newElectionFixtureOf is newElectionFixture for clients in virtual time.
+func newElectionFixtureOf(tb testing.TB, client, outside *clientv3.Client) *electionFixture {
 	tb.Helper()
-	b := &ballot{name: prefix(tb), client: client, outside: outside}
+	b := &electionFixture{name: prefix(tb), client: client, outside: outside}
 	b.faults = counted(tb, b.client)
 	b.session = session(tb, b.client)
 	b.election = b.handle()
@@ -680,24 +680,24 @@ func newBallotOf(tb testing.TB, client, outside *clientv3.Client) *ballot {
 }
 
 // handle returns another handle of the session.
-func (b *ballot) handle() *concurrency.Election {
+func (b *electionFixture) handle() *concurrency.Election {
 	return concurrency.NewElection(b.session, b.name)
 }
 
 // rival returns a handle of another session on the outside client.
-func (b *ballot) rival(tb testing.TB) *concurrency.Election {
+func (b *electionFixture) rival(tb testing.TB) *concurrency.Election {
 	tb.Helper()
 	return concurrency.NewElection(session(tb, b.outside), b.name)
 }
 
 // wins makes e the leader.
-func (b *ballot) wins(tb testing.TB, e *concurrency.Election, value string) {
+func (b *electionFixture) wins(tb testing.TB, e *concurrency.Election, value string) {
 	tb.Helper()
 	require.NoError(tb, e.Campaign(context.Background(), value))
 }
 
 // waits starts a Campaign and returns when there are n candidates.
-func (b *ballot) waits(
+func (b *electionFixture) waits(
 	tb testing.TB, ctx context.Context, e *concurrency.Election, value string, n int,
 ) *etcdtest.Call {
 	tb.Helper()
@@ -707,13 +707,13 @@ func (b *ballot) waits(
 }
 
 // waitKeys waits until there are n candidates.
-func (b *ballot) waitKeys(tb testing.TB, n int) []*mvccpb.KeyValue {
+func (b *electionFixture) waitKeys(tb testing.TB, n int) []*mvccpb.KeyValue {
 	tb.Helper()
 	return etcdtest.WaitKeys(tb, b.outside, b.name+"/", n)
 }
 
 // head returns the key of the leader at a revision; 0 is the present.
-func (b *ballot) head(tb testing.TB, rev int64) *mvccpb.KeyValue {
+func (b *electionFixture) head(tb testing.TB, rev int64) *mvccpb.KeyValue {
 	tb.Helper()
 	opts := append(clientv3.WithFirstCreate(), clientv3.WithRev(rev))
 	resp, err := b.outside.Get(context.Background(), b.name+"/", opts...)
@@ -723,7 +723,7 @@ func (b *ballot) head(tb testing.TB, rev int64) *mvccpb.KeyValue {
 }
 
 // leads checks that e leads with the value.
-func (b *ballot) leads(tb testing.TB, e *concurrency.Election, value string) {
+func (b *electionFixture) leads(tb testing.TB, e *concurrency.Election, value string) {
 	tb.Helper()
 	kv := b.head(tb, 0)
 	require.Equal(tb, e.Key(), string(kv.Key))
@@ -732,22 +732,22 @@ func (b *ballot) leads(tb testing.TB, e *concurrency.Election, value string) {
 }
 
 // delete deletes a key with the outside client.
-func (b *ballot) delete(tb testing.TB, key string) {
+func (b *electionFixture) delete(tb testing.TB, key string) {
 	tb.Helper()
 	resp, err := b.outside.Delete(context.Background(), key)
 	require.NoError(tb, err)
 	require.EqualValues(tb, 1, resp.Deleted)
 }
 
-// island is a cluster of three members, one of which can be cut off from the others.
-type island struct {
+// partitionedCluster is a cluster of three members, one of which can be cut off from the others.
+type partitionedCluster struct {
 	*etcdtest.Cluster
 	member   int              // the one that can be cut off
 	mainland *clientv3.Client // a client of the others
 }
 
-// newIsland starts the cluster. The member is the leader or a follower.
-func newIsland(tb testing.TB, leader bool) *island {
+// newPartitionedCluster starts the cluster. The member is the leader or a follower.
+func newPartitionedCluster(tb testing.TB, leader bool) *partitionedCluster {
 	tb.Helper()
 	c := etcdtest.New(tb, etcdtest.Members(3), etcdtest.PeerProxies())
 	member := c.Leader()
@@ -755,19 +755,19 @@ func newIsland(tb testing.TB, leader bool) *island {
 		member = (member + 1) % 3
 	}
 	others := slices.Delete(c.Endpoints(), member, member+1)
-	return &island{Cluster: c, member: member, mainland: c.Dial(tb, others...)}
+	return &partitionedCluster{Cluster: c, member: member, mainland: c.Dial(tb, others...)}
 }
 
 // margin is the safety margin of the sessions on the island. It keeps the order of events that tests check, even if a busy
 // machine is late by less than that.
 const margin = time.Second
 
-func (i *island) options() []concurrency.SessionOption {
+func (i *partitionedCluster) options() []concurrency.SessionOption {
 	return []concurrency.SessionOption{concurrency.WithTTL(4), concurrency.WithSafetyMargin(margin)}
 }
 
 // lockTest returns a test whose client is connected to the member, and whose outside client is connected to the others.
-func (i *island) lockTest(tb testing.TB) *lockTest {
+func (i *partitionedCluster) lockTest(tb testing.TB) *lockTest {
 	tb.Helper()
 	l := &lockTest{name: prefix(tb), client: i.MemberClient(tb, i.member), outside: i.mainland}
 	l.faults = counted(tb, l.client)
@@ -777,20 +777,20 @@ func (i *island) lockTest(tb testing.TB) *lockTest {
 }
 
 // part cuts the member off until rejoin or the end of the test.
-func (i *island) part(tb testing.TB) {
+func (i *partitionedCluster) part(tb testing.TB) {
 	tb.Helper()
 	require.NoError(tb, i.Isolate(i.member))
 	tb.Cleanup(func() { i.Rejoin(i.member) }) // sessions and clients are closed after that
 }
 
-func (i *island) rejoin(tb testing.TB) {
+func (i *partitionedCluster) rejoin(tb testing.TB) {
 	tb.Helper()
 	require.NoError(tb, i.Rejoin(i.member))
 }
 
-// eachIsland runs a test with a follower that is cut off, and with a leader, which steps down only after an election timeout.
+// eachPartition runs a test with a follower that is cut off, and with a leader, which steps down only after an election timeout.
 // It needs embedded members.
-func eachIsland(t *testing.T, test func(t *testing.T, i *island)) {
+func eachPartition(t *testing.T, test func(t *testing.T, i *partitionedCluster)) {
 	t.Helper()
 	if !server(t).Embedded() {
 		return
@@ -798,7 +798,7 @@ func eachIsland(t *testing.T, test func(t *testing.T, i *island)) {
 	for where, leader := range map[string]bool{"a follower": false, "the leader": true} {
 		t.Run("on "+where, func(t *testing.T) {
 			t.Parallel()
-			test(t, newIsland(t, leader))
+			test(t, newPartitionedCluster(t, leader))
 		})
 	}
 }
@@ -815,8 +815,8 @@ var levels = []struct {
 	{"ReadCommitted", concurrency.ReadCommitted, false, false, false},
 }
 
-// space is a test of transactions. All of its keys begin with its name.
-type space struct {
+// stmFixture is a test of transactions. All of its keys begin with its name.
+type stmFixture struct {
 	name    string
 	cluster *etcdtest.Cluster
 	client  *clientv3.Client
@@ -824,18 +824,18 @@ type space struct {
 	outside *clientv3.Client // another client, without faults
 }
 
-func newSpace(tb testing.TB, c *etcdtest.Cluster) *space {
+func newSTMFixture(tb testing.TB, c *etcdtest.Cluster) *stmFixture {
 	tb.Helper()
-	s := &space{name: prefix(tb), cluster: c, client: c.Client(tb), outside: c.Client(tb)}
+	s := &stmFixture{name: prefix(tb), cluster: c, client: c.Client(tb), outside: c.Client(tb)}
 	s.faults = counted(tb, s.client)
 	return s
 }
 
 // key returns the full name of a key.
-func (s *space) key(k string) string { return s.name + "/" + k }
+func (s *stmFixture) key(k string) string { return s.name + "/" + k }
 
 // keys returns the full names of the keys 0 to n-1.
-func (s *space) keys(n int) []string {
+func (s *stmFixture) keys(n int) []string {
 	keys := make([]string, n)
 	for i := range keys {
 		keys[i] = s.key(strconv.Itoa(i))
@@ -844,7 +844,7 @@ func (s *space) keys(n int) []string {
 }
 
 // put writes pairs of keys and values with the outside client, in one transaction, and returns its revision.
-func (s *space) put(tb testing.TB, pairs ...string) int64 {
+func (s *stmFixture) put(tb testing.TB, pairs ...string) int64 {
 	tb.Helper()
 	var ops []clientv3.Op
 	for pair := range slices.Chunk(pairs, 2) {
@@ -856,7 +856,7 @@ func (s *space) put(tb testing.TB, pairs ...string) int64 {
 }
 
 // del deletes a key with the outside client.
-func (s *space) del(tb testing.TB, k string) {
+func (s *stmFixture) del(tb testing.TB, k string) {
 	tb.Helper()
 	resp, err := s.outside.Delete(context.Background(), s.key(k))
 	require.NoError(tb, err)
@@ -864,7 +864,7 @@ func (s *space) del(tb testing.TB, k string) {
 }
 
 // kv returns a key from the store, or nil if it does not exist.
-func (s *space) kv(tb testing.TB, k string) *mvccpb.KeyValue {
+func (s *stmFixture) kv(tb testing.TB, k string) *mvccpb.KeyValue {
 	tb.Helper()
 	resp, err := s.outside.Get(context.Background(), s.key(k))
 	require.NoError(tb, err)
@@ -875,13 +875,13 @@ func (s *space) kv(tb testing.TB, k string) *mvccpb.KeyValue {
 }
 
 // value returns the value of a key in the store, or "" if the key does not exist.
-func (s *space) value(tb testing.TB, k string) string {
+func (s *stmFixture) value(tb testing.TB, k string) string {
 	tb.Helper()
 	return string(s.kv(tb, k).GetValue())
 }
 
 // shown returns each key, without the name of the space, and its value as "key=value".
-func (s *space) shown(kvs []*mvccpb.KeyValue) (pairs []string) {
+func (s *stmFixture) shown(kvs []*mvccpb.KeyValue) (pairs []string) {
 	for _, kv := range kvs {
 		pairs = append(pairs, strings.TrimPrefix(string(kv.Key), s.key(""))+"="+string(kv.Value))
 	}
@@ -890,7 +890,7 @@ func (s *space) shown(kvs []*mvccpb.KeyValue) (pairs []string) {
 
 // run runs apply as a transaction, which has to succeed, and returns the number of its attempts. The attempts are numbered
 // from 1.
-func (s *space) run(
+func (s *stmFixture) run(
 	tb testing.TB, apply func(stm concurrency.STM, attempt int), opts ...concurrency.STMOption,
 ) (attempts int) {
 	tb.Helper()
@@ -905,7 +905,7 @@ func (s *space) run(
 }
 
 // interfere changes a key with the outside client.
-func (s *space) interfere(tb testing.TB, k, how string) {
+func (s *stmFixture) interfere(tb testing.TB, k, how string) {
 	tb.Helper()
 	switch how {
 	case "put":
