@@ -36,7 +36,8 @@ type sessionOptions struct {
 	margin   time.Duration
 	identity string
 	trace    *Trace
-	leaders  func(Leader) // of RunLeader
+	leaders  func(Leader)  // of RunLeader
+	status   *LeaderStatus // of RunLeader
 }
 
 // WithTTL sets the time to live, in seconds, of the lease that [NewSession] asks for. If the process dies,

@@ -1,0 +1,4 @@
+package concurrency
+
+// LeaderStatus is what [RunLeader] knows about its election.
+type LeaderStatus struct{}
