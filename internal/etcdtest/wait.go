@@ -18,6 +18,9 @@ const (
 	bound = 30 * time.Second
 	// interval is how often a state is looked at.
 	interval = 2 * time.Millisecond
+	// settling is how long messages are given to arrive. etcd serves a watch that starts at a past
+	// revision only every 100 ms.
+	settling = 250 * time.Millisecond
 )
 
 // poll looks until cond holds, and says whether it did within the bound.
@@ -143,6 +146,22 @@ func (c *Call) Running() bool {
 		return false
 	default:
 		return true
+	}
+}
+
+// Settle lets the messages in flight arrive, and those that they cause. It is meant for virtual
+// time, which advances only when every goroutine is blocked.
+func Settle() { time.Sleep(settling) }
+
+// RequireBlocked fails the test if one of the calls has returned after [Settle]. In virtual time
+// that proves that they are blocked. In real time it can miss a call that a busy machine delays.
+func RequireBlocked(tb testing.TB, calls ...*Call) {
+	tb.Helper()
+	Settle()
+	for i, c := range calls {
+		if !c.Running() {
+			tb.Fatalf("call %d of %d should be blocked, but returned %v", i+1, len(calls), c.err)
+		}
 	}
 }
 
