@@ -3,6 +3,7 @@ package concurrency
 import (
 	"context"
 	"sync"
+	"time"
 	"weak"
 
 	v3 "go.etcd.io/etcd/client/v3"
@@ -18,7 +19,7 @@ import (
 // refers to it.
 type clientState struct {
 	renewals   *keepalive.Renewals
-	redialer   *retry.Redialer
+	conn       *retry.Client
 	contention txn.Contention
 	watches    *watch.Watches
 
@@ -38,9 +39,11 @@ func stateOf(client *v3.Client) *clientState {
 	registry.mu.Lock()
 	defer registry.mu.Unlock()
 	return registry.of.Get(weak.Make(client), func() *clientState {
-		redialer := retry.NewRedialer(client)
+		conn := retry.NewClient(client)
 		return &clientState{
-			renewals: keepalive.New(client, redialer), redialer: redialer, watches: watch.New(client, redialer.Redial),
+			renewals: keepalive.New(conn.Client),
+			conn:     conn,
+			watches:  watch.New(client, conn.Redial),
 		}
 	})
 }
@@ -54,12 +57,17 @@ func (s *clientState) slotsOf(id v3.LeaseID) *slots {
 	return s.slots.Get(id, func() *slots { return &slots{client: s, of: map[string]*slot{}} })
 }
 
+// caller returns a Caller for requests that do not end with a lease.
+func (s *clientState) caller(patience time.Duration, trace *tracing) *retry.Caller {
+	return &retry.Caller{Client: s.conn, Patience: patience, OnRetry: trace.repeated}
+}
+
 // onRetry returns the function that [retry.Do] calls when a call that was made for ctx is sent again. If the
 // client has no connection, it dials at once, because the first call would wait until gRPC tries again.
 func (s *clientState) onRetry(ctx context.Context, trace *tracing) func(error) {
-	s.redialer.Connect()
+	s.conn.Connect()
 	return func(err error) {
-		s.redialer.Redial()
+		s.conn.Redial()
 		trace.repeated(ctx, err)
 	}
 }

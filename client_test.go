@@ -354,13 +354,12 @@ func TestAMemberMayFallSilentAtAnyMomentOfAWait(t *testing.T) {
 	})
 }
 
-// A grant that was sent to the silent member, too, may be carried out when the lease has ended. Then an orphaned
-// session has rightly learned that its lease does not exist, although the servers have it again, for another TTL.
-func TestALateGrantBringsALeaseBack(t *testing.T) {
+// A grant that an unresponsive member applies late must not revive a lease that has ended.
+func TestNewSession_LateGrantRevivesNoLease(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, n := remote(b)
 		others, _ := b.Client("others")
-		ctx, back := context.Background(), 0
+		ctx := context.Background()
 		for i := range 8 {
 			for range i % 2 { // so that the grants begin with either member
 				_, err := c.Get(ctx, "key")
@@ -374,13 +373,8 @@ func TestALateGrantBringsALeaseBack(t *testing.T) {
 			require.False(t, lives(t, others, s.Lease()))
 			require.Equal(t, rpctypes.ErrLeaseNotFound, concurrency.NewMutex(s, "lock").Lock(ctx))
 			b.Sleep(5 * time.Second)
-			if lives(t, others, s.Lease()) {
-				back++
-			}
-			b.Sleep(10 * time.Second)
 			require.False(t, lives(t, others, s.Lease()))
 		}
-		require.Positive(t, back)
 	})
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"math"
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -28,6 +27,7 @@ type lease struct {
 	since  int64           // the store's revision when an existing lease was taken over; 0 if it was granted
 
 	sessionState
+	caller  retry.Caller // canceled with lost
 	clock   clock
 	renewal *keepalive.Renewal
 	slots   *slots // shared by all sessions on the lease
@@ -100,6 +100,7 @@ func (l *lease) finish(e endReason) {
 	}
 	if e.lost {
 		l.setLost(e.cause)
+		l.caller.Cancel()
 	}
 	if e.cause == ErrClientClosed && l.slots != nil {
 		l.slots.closed.Store(true)
@@ -187,7 +188,7 @@ func (l *lease) watch(ctx context.Context, key string, from int64, opts ...v3.Op
 	return l.state.watches.Watch(ctx, l.patience(), key, from, opts...)
 }
 
-// patience is that of all calls on the lease, see [retry.Do]. Within the TTL they have to reach a member that
+// patience is that of all calls on the lease, see [retry.Call]. Within the TTL they have to reach a member that
 // answers, and nobody should have to wait for minutes because the TTL is long.
 func (l *lease) patience() time.Duration { return min(l.clock.ttl, defaultPatience) }
 
@@ -217,8 +218,8 @@ func (l *lease) revoke(ctx context.Context) error {
 	defer stop()
 	bound, stop = retry.UntilClosed(bound, l.client)
 	defer stop()
-	_, err := retry.Do(bound, l.patience(), l.state.onRetry(ctx, l.trace), func(ctx context.Context) (*v3.LeaseRevokeResponse, error) {
-		return retry.Lease(l.client).Revoke(ctx, l.id)
+	_, err := retry.Call(bound, l.state.caller(l.patience(), l.trace), func(ctx context.Context) (*v3.LeaseRevokeResponse, error) {
+		return l.state.conn.Lease().Revoke(ctx, l.id)
 	})
 	switch {
 	case err == nil, errors.Is(err, rpctypes.ErrLeaseNotFound): // an earlier call may have revoked it
@@ -351,6 +352,8 @@ func openLease(ctx context.Context, client *v3.Client, o sessionOptions) (*lease
 	l := &lease{client: client, state: stateOf(client), id: o.leaseID, parent: o.ctx, trace: newTracing(o.trace, o.leaseID)}
 	l.done = make(chan struct{})
 	l.clock.ttl, l.clock.margin = asked, o.margin
+	l.caller.Client, l.caller.Patience = l.state.conn, l.patience()
+	l.caller.OnRetry = l.trace.repeated
 	l.ctx, l.end = context.WithCancelCause(o.ctx)
 	l.ctx = &clockContext{l.ctx, l.expire}
 	l.lost, l.setLost = context.WithCancelCause(context.Background()) // the lease outlives o.ctx
@@ -382,8 +385,8 @@ func (l *lease) open(ctx context.Context, ttl int64, asked time.Duration) error 
 	began, given := time.Now(), l.id != v3.NoLease
 	what, obtain := "reported on the lease", l.adopt
 	if !given {
-		what, obtain = "granted a lease", func(ctx context.Context, onRetry func(error)) (leaseStatus, error) {
-			return l.create(ctx, ttl, onRetry)
+		what, obtain = "granted a lease", func(ctx context.Context, caller *retry.Caller) (leaseStatus, error) {
+			return l.create(ctx, ttl, caller)
 		}
 	}
 	status, err := awaitAnswer(ctx, l, asked, what, obtain)
@@ -392,6 +395,7 @@ func (l *lease) open(ctx context.Context, ttl int64, asked time.Duration) error 
 	}
 	l.setID()
 	l.clock.ttl, l.clock.deadline = status.ttl, status.expiry.Add(-l.clock.margin)
+	l.caller.Patience = l.patience()
 	if err = l.keepAlive(ctx, began, given); err == nil {
 		return nil
 	}
@@ -456,6 +460,7 @@ func (l *lease) keepAlive(ctx context.Context, began time.Time, given bool) (err
 
 // leaseStatus is what a server has reported about a lease.
 type leaseStatus struct {
+	id     v3.LeaseID
 	ttl    time.Duration // as granted
 	expiry time.Time     // the lease lives until then, or longer
 }
@@ -463,19 +468,20 @@ type leaseStatus struct {
 // awaitAnswer makes a call for which NewSession waits, and explains if no server has answered in time. If ctx
 // has ended, the caller returns the error of ctx instead.
 func awaitAnswer[R any](
-	ctx context.Context, l *lease, within time.Duration, what string, call func(context.Context, func(error)) (R, error),
+	ctx context.Context, l *lease, within time.Duration, what string, call func(context.Context, *retry.Caller) (R, error),
 ) (R, error) {
 	bound, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
 	var last atomic.Pointer[error] // because of which a call was sent again
 	last.Store(new(error))
-	notify := l.state.onRetry(ctx, l.trace)
-	answer, err := call(bound, func(err error) {
+	caller := l.state.caller(l.patience(), l.trace)
+	caller.OnRetry = func(_ context.Context, err error) {
 		if err != retry.ErrNoAnswer {
 			last.Store(&err)
 		}
-		notify(err)
-	})
+		l.trace.repeated(ctx, err)
+	}
+	answer, err := call(bound, caller)
 	if err != nil && bound.Err() != nil {
 		err = noAnswer(l.client, within, what, bound.Err(), *last.Load())
 	}
@@ -483,27 +489,24 @@ func awaitAnswer[R any](
 }
 
 // create has a lease of ttl seconds granted.
-func (l *lease) create(ctx context.Context, ttl int64, onRetry func(error)) (got leaseStatus, err error) {
-	if retry.OwnLease(l.client) {
-		// With an ID that is chosen here, repeated calls do not grant further leases. A call that arrives after
-		// the lease has ended grants it once more. It is not renewed then, so it expires after another TTL.
-		l.id = 1 + v3.LeaseID(rand.Int64N(math.MaxInt64))
-		got, err = retry.Do(ctx, l.patience(), onRetry, func(ctx context.Context) (leaseStatus, error) {
-			sent := time.Now()
-			granted, err := retry.Grant(ctx, l.client, ttl, l.id)
-			if errors.Is(err, rpctypes.ErrLeaseExist) { // the answer to an earlier call was lost
-				return l.timeToLive(ctx)
-			}
-			return leaseStatus{seconds(granted), sent.Add(seconds(granted))}, err
-		})
-	} else {
-		// An implementation of v3.Lease by somebody else grants another lease with each call.
+func (l *lease) create(ctx context.Context, ttl int64, caller *retry.Caller) (got leaseStatus, err error) {
+	// The server chooses the ID. If all attempts asked for the same one, a delayed attempt could revive
+	// the lease after it was revoked. The leases of other attempts have no keys, and expire.
+	grant := func(ctx context.Context) (leaseStatus, error) {
 		sent := time.Now()
-		var resp *v3.LeaseGrantResponse
-		if resp, err = l.client.Grant(ctx, ttl); err == nil {
-			l.id, got = resp.ID, leaseStatus{seconds(resp.TTL), sent.Add(seconds(resp.TTL))}
+		resp, err := l.state.conn.Lease().Grant(ctx, ttl)
+		if err != nil {
+			return leaseStatus{}, err
 		}
+		return leaseStatus{id: resp.ID, ttl: seconds(resp.TTL), expiry: sent.Add(seconds(resp.TTL))}, nil
 	}
+	if l.state.conn.LeaseService() != nil {
+		got, err = retry.Call(ctx, caller, grant)
+	} else { // the program's own implementation decides about retries
+		l.state.conn.Connect()
+		got, err = grant(ctx)
+	}
+	l.id = got.id
 	if err == nil && ctx.Err() != nil {
 		l.revokeUnused()
 		err = ctx.Err()
@@ -512,8 +515,8 @@ func (l *lease) create(ctx context.Context, ttl int64, onRetry func(error)) (got
 }
 
 // adopt asks for the status of the given lease.
-func (l *lease) adopt(ctx context.Context, onRetry func(error)) (leaseStatus, error) {
-	got, err := retry.Do(ctx, l.patience(), onRetry, l.timeToLive)
+func (l *lease) adopt(ctx context.Context, caller *retry.Caller) (leaseStatus, error) {
+	got, err := retry.Call(ctx, caller, l.timeToLive)
 	if err == nil && l.clock.margin >= got.ttl {
 		err = marginError(l.clock.margin, got.ttl)
 	}
@@ -523,9 +526,9 @@ func (l *lease) adopt(ctx context.Context, onRetry func(error)) (leaseStatus, er
 // revision returns a revision of the store that is at least that of the newest key on the lease. The header
 // of TimeToLive is not enough, because the member may not have applied the newest writes yet. The nested
 // transaction is empty, so it changes nothing and needs no permission, but goes through the log like a write.
-func (l *lease) revision(ctx context.Context, onRetry func(error)) (int64, error) {
-	resp, err := retry.Do(ctx, l.patience(), onRetry, func(ctx context.Context) (*v3.TxnResponse, error) {
-		return retry.KV(l.client).Txn(ctx).Then(v3.OpTxn(nil, nil, nil)).Commit()
+func (l *lease) revision(ctx context.Context, caller *retry.Caller) (int64, error) {
+	resp, err := retry.Call(ctx, caller, func(ctx context.Context) (*v3.TxnResponse, error) {
+		return l.state.conn.KV().Txn(ctx).Then(v3.OpTxn(nil, nil, nil)).Commit()
 	})
 	if err != nil {
 		return 0, err
@@ -536,7 +539,7 @@ func (l *lease) revision(ctx context.Context, onRetry func(error)) (int64, error
 // timeToLive asks for the status of the lease once. The server rounds the remaining time down to seconds.
 func (l *lease) timeToLive(ctx context.Context) (leaseStatus, error) {
 	sent := time.Now()
-	resp, err := retry.Lease(l.client).TimeToLive(ctx, l.id)
+	resp, err := l.state.conn.Lease().TimeToLive(ctx, l.id)
 	if err != nil {
 		return leaseStatus{}, err
 	}
@@ -548,7 +551,7 @@ func (l *lease) timeToLive(ctx context.Context) (leaseStatus, error) {
 		// A member that is losing the leadership may report 292 years. Only a renewal tells how long it is.
 		left = 0
 	}
-	return leaseStatus{ttl, sent.Add(left)}, nil
+	return leaseStatus{id: l.id, ttl: ttl, expiry: sent.Add(left)}, nil
 }
 
 // revokeUnused revokes a lease that was granted in vain. If that fails, the lease expires. It has no keys.
@@ -568,7 +571,7 @@ func (l *lease) revokeUnused() {
 func (l *lease) newRenewal(given bool, answer func(sent time.Time, ttl time.Duration)) *keepalive.Renewal {
 	c := keepalive.Config{
 		ID: l.id, Interval: l.life() / 3, Ctx: l.ctx, Answered: answer,
-		ByCalls: given || !retry.OwnLease(l.client),
+		ByCalls: given || l.state.conn.LeaseService() == nil,
 	}
 	if l.trace != nil {
 		c.Failed = func(err error) { l.trace.renewalFailed(err, l.clock.until()) }

@@ -556,20 +556,20 @@ func TestNewSessionBesideASilentMember(t *testing.T) {
 	})
 }
 
-func TestALostAnswerToAGrantLeavesNoLease(t *testing.T) {
+func TestNewSession_LeasesOfLostResponsesExpire(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, n := remote(b)
-		for range 50 {
-			n.Set("answer-cut", 0.5)
-			s, err := concurrency.NewSession(c, concurrency.WithTTL(60))
-			n.Calm()
+		n.Set("answer-cut", 0.5)
+		open := sessions(t, c, 30, concurrency.WithTTL(30))
+		n.Calm()
+		leases := func() int {
+			resp, err := c.Leases(context.Background())
 			require.NoError(t, err)
-			require.Equal(t, time.Minute, s.TTL())
-			leases, err := c.Leases(context.Background())
-			require.NoError(t, err)
-			require.Len(t, leases.Leases, 1)
-			require.NoError(t, s.Close())
+			return len(resp.Leases)
 		}
+		require.Greater(t, leases(), len(open))
+		b.Sleep(35 * time.Second)
+		require.Equal(t, len(open), leases())
 	})
 }
 

@@ -11,7 +11,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -19,7 +18,7 @@ import (
 	v3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
-	"example.com/etcd/concurrency/internal/retry"
+	"example.com/etcd/concurrency/internal/rawclient"
 )
 
 // Renewals renews the leases of all sessions of one client. They share streams, because a renewal on a stream
@@ -40,8 +39,7 @@ import (
 // sent earlier than the client's. The deadline may then be late by the time that the answer takes from the
 // member to the proxy. A safety margin covers that.
 type Renewals struct {
-	client   *v3.Client
-	redialer *retry.Redialer
+	client *rawclient.Client
 
 	mu    sync.Mutex // guards the fields below, the renewals and the streams; never held across a call
 	kept  map[*Renewal]struct{}
@@ -57,12 +55,14 @@ type Renewals struct {
 }
 
 // New returns the Renewals of a client.
-func New(client *v3.Client, redialer *retry.Redialer) *Renewals {
-	return &Renewals{client: client, redialer: redialer}
+func New(client *rawclient.Client) *Renewals {
+	return &Renewals{client: client}
 }
 
 // Lease returns the Renewal of a lease, which begins with [Renewal.Start].
-func (r *Renewals) Lease(c Config) *Renewal { return &Renewal{Config: c, all: r} }
+func (r *Renewals) Lease(c Config) *Renewal {
+	return &Renewal{Config: c, all: r, service: r.client.LeaseService()}
+}
 
 // schedule makes the timer fire at the due time if it would fire later.
 func (r *Renewals) schedule(due time.Time) {
@@ -130,7 +130,7 @@ func (r *Renewals) renew(k *Renewal, now time.Time) {
 // choose opens a stream if k needs one, and reports whether there is a stream.
 //
 // If the streams in use do not answer, it opens two. gRPC picks the members in turn, so one of the two goes
-// to another member than the silent one, whatever the client has called since. [retry.Do] sends several
+// to another member than the silent one, whatever the client has called since. retry.Call sends several
 // calls at once for the same reason.
 func (r *Renewals) choose(k *Renewal, now time.Time) bool {
 	if now.Before(r.reopenAt) {
@@ -146,10 +146,10 @@ func (r *Renewals) choose(k *Renewal, now time.Time) bool {
 		r.drop(instead)
 	}
 	if open {
-		r.open(now)
+		r.open(k.service, now)
 	}
 	if open && inUse && step < k.Interval && len(r.streams) < mostStreams {
-		r.open(now)
+		r.open(k.service, now)
 	}
 	return true
 }
@@ -166,16 +166,15 @@ func afterFailures(n int) time.Duration {
 }
 
 // open opens a stream for the renewal that is about to be sent.
-func (r *Renewals) open(now time.Time) {
+func (r *Renewals) open(service pb.LeaseClient, now time.Time) {
 	// A member without a leader refuses the stream, instead of keeping the sessions waiting.
 	ctx, cancel := context.WithCancel(v3.WithRequireLeader(r.client.Ctx()))
 	s := &stream{opened: r.sent, owed: map[v3.LeaseID][]sending{}, wake: make(chan struct{}, 1), cancel: cancel}
 	r.streams, r.reopenAt = append(r.streams, s), now.Add(MinPause)
-	service := pb.NewLeaseClient(r.client.ActiveConnection())
 	r.running.Go(func() {
 		defer cancel()
 		// Waiting for a connection is quicker than failing and trying again after a pause.
-		r.redialer.Connect()
+		r.client.Connect()
 		remote, err := service.LeaseKeepAlive(ctx, grpc.WaitForReady(true))
 		if err == nil {
 			r.mu.Lock()
@@ -282,7 +281,7 @@ func (r *Renewals) drop(s *stream) {
 func (r *Renewals) call(k *Renewal, sent time.Time) {
 	ctx, cancel := context.WithDeadline(k.Ctx, sent.Add(3*k.Interval))
 	defer cancel()
-	ttl, err := r.keepAliveOnce(ctx, k.ID)
+	ttl, err := r.keepAliveOnce(ctx, k)
 	r.mu.Lock()
 	if err != nil {
 		k.failures++
@@ -296,7 +295,7 @@ func (r *Renewals) call(k *Renewal, sent time.Time) {
 		k.failures, k.lastAnswer, r.lastError = 0, time.Now(), nil
 		k.succeeds(sent)
 		// The lease has not expired, so its renewals may share a stream.
-		k.ByCalls = !retry.OwnLease(r.client)
+		k.ByCalls = k.service == nil
 	}
 	over := k.over
 	r.mu.Unlock()
@@ -310,11 +309,9 @@ func (r *Renewals) call(k *Renewal, sent time.Time) {
 // It is not the client's KeepAliveOnce, because that tries again without a pause for as long as a member
 // refuses. A Lease that the program has put in the place of the client's own is probably built on it, so there
 // the retries are limited.
-func (r *Renewals) keepAliveOnce(ctx context.Context, id v3.LeaseID) (time.Duration, error) {
-	if !retry.OwnLease(r.client) {
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		resp, err := r.client.KeepAliveOnce(&fewRetries{Context: ctx, cancel: cancel}, id)
+func (r *Renewals) keepAliveOnce(ctx context.Context, k *Renewal) (time.Duration, error) {
+	if k.service == nil {
+		resp, err := r.client.KeepAliveOnce(ctx, k.ID)
 		switch {
 		case errors.Is(err, rpctypes.ErrLeaseNotFound):
 			return 0, nil
@@ -323,11 +320,11 @@ func (r *Renewals) keepAliveOnce(ctx context.Context, id v3.LeaseID) (time.Durat
 		}
 		return time.Duration(resp.TTL) * time.Second, nil
 	}
-	remote, err := pb.NewLeaseClient(r.client.ActiveConnection()).LeaseKeepAlive(ctx, grpc.WaitForReady(true))
+	remote, err := k.service.LeaseKeepAlive(ctx, grpc.WaitForReady(true))
 	if err != nil {
 		return 0, rpctypes.Error(err)
 	}
-	if err := remote.Send(&pb.LeaseKeepAliveRequest{ID: int64(id)}); err != nil && !errors.Is(err, io.EOF) {
+	if err := remote.Send(&pb.LeaseKeepAliveRequest{ID: int64(k.ID)}); err != nil && !errors.Is(err, io.EOF) {
 		return 0, rpctypes.Error(err)
 	}
 	resp, err := remote.Recv() // after io.EOF it returns the reason
@@ -335,20 +332,4 @@ func (r *Renewals) keepAliveOnce(ctx context.Context, id v3.LeaseID) (time.Durat
 		return 0, rpctypes.Error(err)
 	}
 	return time.Duration(resp.TTL) * time.Second, nil
-}
-
-// fewRetries is a context for KeepAliveOnce, which asks for its error after each failure (isHaltErr in client/v3).
-// So the context ends when it has been asked a few times. What wraps the client may ask, too.
-type fewRetries struct {
-	context.Context
-
-	cancel context.CancelFunc
-	asked  atomic.Int32
-}
-
-func (c *fewRetries) Err() error {
-	if c.asked.Add(1) > 8 {
-		c.cancel()
-	}
-	return c.Context.Err()
 }

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	v3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency/internal/retry"
@@ -29,7 +30,8 @@ type Config struct {
 // Renewal is one lease that is kept alive. A nil Renewal renews nothing.
 type Renewal struct {
 	Config
-	all *Renewals
+	all     *Renewals
+	service pb.LeaseClient // nil if the program has replaced client.Lease
 
 	// The fields below are guarded by the mutex of all.
 	due        time.Time
@@ -137,7 +139,7 @@ func (k *Renewal) fails(sent time.Time, err error) {
 		return
 	}
 	k.pending = time.Time{}
-	k.all.redialer.Redial()
+	k.all.client.Redial()
 	if k.Failed != nil {
 		k.Failed(err)
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	v3 "go.etcd.io/etcd/client/v3"
 
-	"example.com/etcd/concurrency/internal/retry"
+	"example.com/etcd/concurrency/internal/rawclient"
 )
 
 // at is a moment, in thirds of the life of a lease of 30 s.
@@ -18,7 +18,7 @@ func at(thirds float64) time.Time {
 
 func kept(id v3.LeaseID) *Renewal {
 	offline := v3.NewCtxClient(context.Background())
-	return New(offline, retry.NewRedialer(offline)).Lease(Config{ID: id, Interval: 10 * time.Second})
+	return New(rawclient.New(offline)).Lease(Config{ID: id, Interval: 10 * time.Second})
 }
 
 // streamOf is a stream on which renewals were sent at these moments, and none answered.

@@ -1,222 +1,247 @@
-// Package retry repeats calls to etcd until they are answered.
+// Package retry sends requests to etcd until they get a response.
 //
-// It tells transient errors from answers, retries after the former with a growing pause, and sends a
-// call again while a silent member keeps it waiting. It relies on its callers to pass only calls that
-// may be carried out more than once.
+// It retries after transient errors with a growing pause, and hedges: it sends a request again while
+// an unresponsive member keeps it waiting. A budget for each client keeps both from making an
+// overload worse. Requests must be safe to apply more than once.
 package retry
 
 import (
 	"context"
-	"errors"
-	"math/rand/v2"
-	"slices"
-	"strings"
 	"sync"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
+
+	"example.com/etcd/concurrency/internal/rawclient"
 )
 
-// ErrNoAnswer is passed to onRetry when a call is sent again because none was answered so far.
-var ErrNoAnswer = errors.New("concurrency: no answer yet")
+const (
+	// hedgeWidth is the number of requests in a hedge. gRPC picks the members in turn, so two requests
+	// in a row reach two members. But another request of the client often comes between them, because
+	// probes and renewals are due at the same time. With three, that would have to happen twice.
+	hedgeWidth = 3
+	// maxHedges is the number of hedges that a call may have in flight.
+	maxHedges = 2
+)
 
-// Do makes a call until it is answered: by a result, or by an error that is not transient. It returns
-// ctx's error if ctx ends first.
-//
-// A member may stop responding while its connection stays open. So while no call returns, Do sends the
-// call again beside the first one, after a third of the patience and then at intervals that double up
-// to the patience. The first answer counts, and the other calls are cancelled. The first call is not
-// given up earlier, because a slow server would then never answer in time.
-//
-// Do sends three calls each time, without a pause between them. gRPC takes the members in turn, so two calls in a
-// row reach two members, whatever the client has called before. But another call of the client may come between
-// them, and it often does: probes and renewals are also due after a third of a TTL. With three calls, that would
-// have to happen twice. While calls return transient errors, nothing is sent beside them, because their own
-// retries reach all members.
-//
-// onRetry is called with the reason whenever a call is sent again. It may be nil.
-func Do[R any](
-	ctx context.Context, patience time.Duration, onRetry func(error), call func(context.Context) (R, error),
-) (R, error) {
-	if onRetry == nil {
-		onRetry = func(error) {}
-	}
-	h := &hedge[R]{call: call, onRetry: onRetry, interval: HedgeAfter(patience), maxInterval: patience}
-	h.ctx, h.cancel = context.WithCancel(ctx)
-	h.mu.Lock() // the timer may fire before it is assigned
-	h.timer = time.AfterFunc(Spread(h.interval), h.callAgain)
-	h.mu.Unlock()
-	func() {
-		defer h.stop() // also after a panic in the client's interceptors
-		h.callUntilAnswered()
-	}()
-	if !h.answered {
-		return h.answer, ctx.Err()
-	}
-	return h.answer, h.err
-}
-
-// HedgeAfter is how long [Do] waits for an answer before it sends a call again. It leaves the later
-// calls twice that time.
+// HedgeAfter is how long [Call] waits for a response before it hedges. That leaves the hedge two
+// thirds of the patience.
 func HedgeAfter(patience time.Duration) time.Duration { return patience / 3 }
 
-// hedge is one [Do]: a call and those that were sent beside it.
-type hedge[R any] struct {
-	call    func(context.Context) (R, error)
-	onRetry func(error)
-	ctx     context.Context // ends with the first answer
+// Client is what all requests of one etcd client share.
+type Client struct {
+	*rawclient.Client
+
+	budget budget
+}
+
+// NewClient returns a Client with a full budget.
+func NewClient(client *v3.Client) *Client {
+	return &Client{Client: rawclient.New(client), budget: budget{spent: make(chan struct{}, maxTokens)}}
+}
+
+// Caller configures [Call]. Any number of calls may use it concurrently.
+type Caller struct {
+	Client *Client
+	// Patience is how long a request may take to reach a responsive member.
+	Patience time.Duration
+	// OnRetry, if not nil, is called with the context of the call and the reason whenever a request is
+	// sent again. It must not block.
+	OnRetry func(context.Context, error)
+
+	mu       sync.Mutex // guards the fields below
+	inFlight map[*context.CancelFunc]struct{}
+	canceled bool
+}
+
+// Cancel makes all current and future calls return [context.Canceled]. It costs a call less than a
+// second context would.
+func (c *Caller) Cancel() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.canceled = true
+	for cancel := range c.inFlight {
+		(*cancel)()
+	}
+}
+
+func (c *Caller) add(cancel *context.CancelFunc) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.canceled {
+		(*cancel)()
+	}
+	if c.inFlight == nil {
+		c.inFlight = map[*context.CancelFunc]struct{}{}
+	}
+	c.inFlight[cancel] = struct{}{}
+}
+
+func (c *Caller) remove(cancel *context.CancelFunc) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.inFlight, cancel)
+}
+
+// Call calls send until it returns a result or an error that is not transient. It returns ctx.Err()
+// if ctx is done first. No call of send is running when Call returns.
+//
+// A member may stop responding while its connection stays open. So Call hedges after a third of the
+// patience, and then at intervals that double up to the patience, as far as the client's budget
+// allows. The first response counts. Old hedges are canceled to make room for new ones, but the
+// original request is not, because a slow server would then never respond in time. Call does not
+// hedge while requests fail with transient errors, because their retries reach all members.
+func Call[R any](ctx context.Context, caller *Caller, send func(context.Context) (R, error)) (R, error) {
+	c := &call[R]{caller: caller, send: send, parent: ctx, began: time.Now()}
+	c.run()
+	if !c.done {
+		return c.resp, c.ctx.Err()
+	}
+	return c.resp, c.err
+}
+
+// call is the state of one [Call].
+type call[R any] struct {
+	caller  *Caller
+	send    func(context.Context) (R, error)
+	began   time.Time
+	parent  context.Context
+	ctx     context.Context // canceled by the first response
 	cancel  context.CancelFunc
-	others  sync.WaitGroup // the calls beside the first
+	hedging sync.WaitGroup
 
-	mu          sync.Mutex // guards the fields below; never held across a call
-	timer       *time.Timer
-	lastRetry   time.Time     // when the last call that met a transient error was or will be retried
-	interval    time.Duration // without an answer, after which the call is sent again
-	maxInterval time.Duration
-	answered    bool
-	answer      R
-	err         error
+	mu        sync.Mutex // guards the fields below; never held across a request
+	lastRetry time.Time  // when the last request that failed was or will be retried
+	throttled int        // retries that are waiting for the budget
+	done      bool
+	resp      R
+	err       error
 }
 
-// callUntilAnswered makes the call until it, or one beside it, is answered.
-func (h *hedge[R]) callUntilAnswered() {
-	for n := 0; h.ctx.Err() == nil; n++ {
-		answer, err := h.call(h.ctx)
-		// After the end of ctx an error says nothing about the call.
-		failed := err != nil && (h.ctx.Err() != nil || Transient(err))
-		pause := backoff(n)
-		h.mu.Lock()
+// run sends the original request on the calling goroutine, and hedges on another one if necessary.
+func (c *call[R]) run() {
+	c.ctx, c.cancel = context.WithCancel(c.parent)
+	c.caller.add(&c.cancel)
+	c.hedging.Add(1)
+	timer := time.AfterFunc(Spread(HedgeAfter(c.caller.Patience)), c.hedge)
+	defer func() { // also after a panic in the client's interceptors
+		c.cancel()
+		c.caller.remove(&c.cancel)
+		if timer.Stop() {
+			c.hedging.Done()
+		}
+		c.hedging.Wait()
+	}()
+	c.caller.Client.Connect()
+	c.attempt(c.ctx, false)
+}
+
+// attempt sends the request and retries it until there is a response or ctx is done. paid means that
+// the budget was charged for it.
+func (c *call[R]) attempt(ctx context.Context, paid bool) {
+	for n := 0; ctx.Err() == nil; n++ {
+		sent := time.Now()
+		resp, err := c.send(ctx)
 		switch {
-		case failed:
-			h.lastRetry = time.Now().Add(pause)
-		case !h.answered:
-			h.answered, h.answer, h.err = true, answer, err
-		}
-		h.mu.Unlock()
-		switch {
-		case !failed:
-			h.cancel()
-		case h.ctx.Err() == nil:
-			h.onRetry(err)
-			Sleep(h.ctx, pause)
+		case err != nil && ctx.Err() != nil: // the error says nothing about the request
+		case err == nil || !Transient(err):
+			c.finish(resp, err, time.Since(sent), paid)
+		default:
+			c.caller.Client.Redial()
+			c.notify(err)
+			c.pause(ctx, backoff(n))
+			if overloaded(err) {
+				paid = c.throttle(ctx)
+			}
 		}
 	}
 }
 
-// callAgain sends the call three times beside those under way, if none of them has returned for an interval.
-func (h *hedge[R]) callAgain() {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	silence := time.Since(h.lastRetry)
-	switch {
-	case h.ctx.Err() != nil:
-	case silence < h.interval:
-		h.timer.Reset(h.interval - silence)
-	default:
-		h.onRetry(ErrNoAnswer)
-		for range 3 {
-			h.others.Go(h.callUntilAnswered)
+// finish completes the call, unless another response was first.
+func (c *call[R]) finish(resp R, err error, latency time.Duration, paid bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.done {
+		c.done, c.resp, c.err = true, resp, err
+		c.cancel()
+		c.caller.Client.budget.earn(latency, paid && latency < HedgeAfter(c.caller.Patience)/2)
+	}
+}
+
+func (c *call[R]) notify(reason error) {
+	if c.caller.OnRetry != nil {
+		c.caller.OnRetry(c.parent, reason)
+	}
+}
+
+// pause waits before a retry.
+func (c *call[R]) pause(ctx context.Context, d time.Duration) {
+	c.mu.Lock()
+	c.lastRetry = time.Now().Add(d)
+	c.mu.Unlock()
+	Sleep(ctx, d)
+}
+
+// throttle waits until the budget allows a retry, and reports whether it does.
+func (c *call[R]) throttle(ctx context.Context) bool {
+	c.mu.Lock()
+	c.throttled++
+	c.mu.Unlock()
+	ok := c.caller.Client.budget.spend(ctx, c.began, MaxPause, MaxPause)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.throttled--
+	c.lastRetry = time.Now()
+	return ok
+}
+
+// sinceRetry returns how long the call has gone without a retry.
+func (c *call[R]) sinceRetry() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.throttled > 0 {
+		return 0
+	}
+	return time.Since(c.lastRetry)
+}
+
+// hedge sends hedges until the call is over.
+func (c *call[R]) hedge() {
+	defer c.hedging.Done()
+	client, patience := c.caller.Client, c.caller.Patience
+	var inFlight []func() // each stops a hedge; the oldest is first
+	for interval := HedgeAfter(patience); c.ctx.Err() == nil; {
+		if quiet := c.sinceRetry(); quiet < interval {
+			Sleep(c.ctx, interval-quiet)
+			continue
 		}
-		h.interval = min(2*h.interval, h.maxInterval)
-		h.timer.Reset(Spread(h.interval))
+		client.Redial()
+		if !client.budget.spend(c.ctx, c.began, HedgeAfter(patience), patience) {
+			break
+		}
+		if len(inFlight) == maxHedges {
+			inFlight[0]()
+			inFlight = inFlight[1:]
+		}
+		c.notify(ErrNoAnswer)
+		inFlight = append(inFlight, c.startHedge())
+		interval = min(2*interval, patience)
+		Sleep(c.ctx, Spread(interval))
 	}
-}
-
-// stop cancels what is under way and waits for it.
-func (h *hedge[R]) stop() {
-	h.cancel()
-	h.mu.Lock()
-	h.timer.Stop() // callAgain, if it is about to run, sees the end of ctx
-	h.mu.Unlock()
-	h.others.Wait()
-}
-
-// Transient reports whether err is temporary, such as a lost connection or an election among
-// the servers. Callers ask about their own context first: a timeout that is not theirs is the server's.
-func Transient(err error) bool {
-	var answer rpctypes.EtcdError
-	if errors.As(err, &answer) {
-		// etcd reports a lost or changed leader, a stopping server and its own timeouts as Unavailable
-		// (rpctypes/error.go). A learner refuses calls that the other members answer.
-		return answer.Code() == codes.Unavailable || answer == errLearner || errors.Is(err, rpctypes.ErrTooManyRequests)
-	}
-	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
-		return true
-	}
-	switch status.Code(err) {
-	case codes.Unavailable, codes.Internal, codes.DeadlineExceeded, codes.Canceled:
-		return true
-	}
-	text := err.Error()
-	return slices.ContainsFunc(transientTexts, func(suffix string) bool { return strings.HasSuffix(text, suffix) })
-}
-
-// transientTexts ends the messages of transient errors for which the servers have no code.
-var transientTexts = []string{
-	"raft proposal dropped",
-	"raft: stopped", // a member that was removed from the cluster
-	// Servers with an older gRPC, such as Debian's, answer this way when the call's deadline has passed. That
-	// can be a moment before the caller's own timer fires.
-	context.DeadlineExceeded.Error(),
-	context.Canceled.Error(),
-}
-
-var errLearner = rpctypes.Error(rpctypes.ErrGRPCNotSupportedForLearner)
-
-// Answered reports whether err is an answer of etcd's that rules out that the call was carried out. A
-// server that has just run out of space carries the call out and complains afterwards
-// (server/etcdserver/apply/quota.go).
-func Answered(err error) bool {
-	var answer rpctypes.EtcdError
-	return errors.As(err, &answer) && answer.Code() != codes.Unavailable && !errors.Is(err, rpctypes.ErrNoSpace)
-}
-
-// MaxPause bounds the pauses between retries, so that a server that is back is noticed soon. etcd's
-// client waits as long before it renews leases again (retryConnWait in client/v3/lease.go).
-const MaxPause = 500 * time.Millisecond
-
-// Pause waits before the n-th retry, counted from zero, or until ctx ends.
-func Pause(ctx context.Context, n int) { Sleep(ctx, backoff(n)) }
-
-// backoff is the pause before the n-th retry: 10 ms at first, then twice as long each time, up to [MaxPause].
-// Up to half of it is left out at random, so that clients that failed together do not return together.
-func backoff(n int) time.Duration {
-	return Jitter(min(10*time.Millisecond<<min(n, 10), MaxPause))
-}
-
-// Sleep waits for d, or until ctx ends.
-func Sleep(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
-}
-
-// Jitter leaves up to half of d out at random.
-func Jitter(d time.Duration) time.Duration { return d - rand.N(d/2+1) }
-
-// Spread leaves up to a tenth of d out at random, so that what began together does not stay together.
-func Spread(d time.Duration) time.Duration { return d - rand.N(d/10+1) }
-
-// UntilClosed returns a context that ends with ctx and when the client is closed.
-func UntilClosed(ctx context.Context, client *v3.Client) (context.Context, context.CancelFunc) {
-	return Join(ctx, client.Ctx())
-}
-
-// Join returns a context that is derived from ctx and also ends with other.
-func Join(ctx, other context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(ctx)
-	if other.Err() != nil {
-		cancel() // AfterFunc would do it a moment later
-	}
-	stop := context.AfterFunc(other, cancel)
-	return ctx, func() {
+	for _, stop := range inFlight {
 		stop()
+	}
+}
+
+// startHedge sends one hedge. The function that it returns cancels the requests and waits for them.
+func (c *call[R]) startHedge() (stop func()) {
+	ctx, cancel := context.WithCancel(c.ctx)
+	var attempts sync.WaitGroup
+	for range hedgeWidth {
+		attempts.Go(func() { c.attempt(ctx, true) })
+	}
+	return func() {
 		cancel()
+		attempts.Wait()
 	}
 }

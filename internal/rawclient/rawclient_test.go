@@ -1,4 +1,4 @@
-package retry
+package rawclient
 
 import (
 	"testing"
@@ -13,24 +13,25 @@ import (
 func TestWhatAProgramHasReplacedStaysInUse(t *testing.T) {
 	client, err := v3.New(v3.Config{Endpoints: []string{"127.0.0.1:1"}}) // it never connects
 	require.NoError(t, err)
+	raw := New(client)
 	kv, lease := client.KV, client.Lease
 	defer func() {
 		client.KV, client.Lease = kv, lease
 		require.NoError(t, client.Close())
 	}()
-	require.NotSame(t, client.KV, KV(client))
-	require.NotSame(t, client.Lease, Lease(client))
+	require.NotSame(t, client.KV, raw.KV())
+	require.NotSame(t, client.Lease, raw.Lease())
 
 	client.Lease = namespace.NewLease(lease, "name/")
-	require.True(t, OwnLease(client))
+	require.NotNil(t, raw.LeaseService())
 	client.Lease = namespace.NewLease(struct{ v3.Lease }{}, "name/")
-	require.False(t, OwnLease(client))
+	require.Nil(t, raw.LeaseService())
 
 	client.KV = v3.NewKVFromKVClient(struct{ pb.KVClient }{}, client)
-	require.Same(t, client.KV, KV(client))
+	require.Same(t, client.KV, raw.KV())
 	client.Lease = v3.NewLeaseFromLeaseClient(struct{ pb.LeaseClient }{}, client, 0)
-	require.Same(t, client.Lease, Lease(client))
+	require.Same(t, client.Lease, raw.Lease())
 	client.KV, client.Lease = struct{ v3.KV }{}, struct{ v3.Lease }{}
-	require.Equal(t, client.KV, KV(client))
-	require.Equal(t, client.Lease, Lease(client))
+	require.Equal(t, client.KV, raw.KV())
+	require.Equal(t, client.Lease, raw.Lease())
 }

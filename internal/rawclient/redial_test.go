@@ -1,4 +1,4 @@
-package retry
+package rawclient
 
 import (
 	"context"
@@ -56,7 +56,7 @@ func refused(t *testing.T) (client *v3.Client, address string) {
 
 func TestRedialGoesOnUntilThereIsAConnection(t *testing.T) {
 	client, address := refused(t)
-	NewRedialer(client).Connect()
+	New(client).Connect()
 	l, err := net.Listen("tcp", address)
 	require.NoError(t, err)
 	server := grpc.NewServer()
@@ -76,7 +76,7 @@ func TestRedialOfNewClients(t *testing.T) {
 		client := dialer(t, l.Addr().String())
 		var calls sync.WaitGroup
 		for range 10 { // calls under way
-			calls.Go(NewRedialer(client).Redial)
+			calls.Go(New(client).Redial)
 		}
 		reaches(t, client, connectivity.Ready)
 		calls.Wait()
@@ -97,7 +97,7 @@ func TestRedialDialsSeldom(t *testing.T) {
 	}()
 	client := dialer(t, l.Addr().String())
 	reaches(t, client, connectivity.TransientFailure)
-	r, first, began := NewRedialer(client), dials.Load(), time.Now()
+	r, first, began := New(client), dials.Load(), time.Now()
 	for dials.Load() < first+4 {
 		r.Redial()
 	}
@@ -111,7 +111,7 @@ func TestRedialBeforeTheMembersChange(t *testing.T) {
 	// happens before and after it.
 	done := filepath.Join(t.TempDir(), "done")
 	go func() {
-		NewRedialer(client).Redial()
+		New(client).Redial()
 		os.Mkdir(done, 0o700)
 	}()
 	for _, err := os.Stat(done); err != nil; _, err = os.Stat(done) {

@@ -1,4 +1,4 @@
-package keepalive
+package rawclient
 
 import (
 	"context"
@@ -28,7 +28,7 @@ func TestALeaseOfTheProgramDoesNotFloodTheServers(t *testing.T) {
 	defer cancel()
 	client, lease := v3.NewCtxClient(ctx), &stubborn{}
 	client.Lease = lease
-	_, err := New(client, nil).keepAliveOnce(ctx, 1)
+	_, err := New(client).KeepAliveOnce(ctx, 1)
 	require.ErrorIs(t, err, context.Canceled)
 	require.LessOrEqual(t, lease.tries, 8)
 }

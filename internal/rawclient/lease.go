@@ -1,0 +1,82 @@
+package rawclient
+
+import (
+	"cmp"
+	"context"
+	"reflect"
+	"sync/atomic"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	v3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/namespace"
+)
+
+// Lease returns the client's Lease API, if possible without retries.
+func (c *Client) Lease() v3.Lease {
+	// Only a client with a connection has the call options that make requests wait for one.
+	if service := c.LeaseService(); service != nil && c.client.ActiveConnection() != nil {
+		return v3.NewLeaseFromLeaseClient(service, c.client, 0)
+	}
+	return c.client.Lease
+}
+
+// LeaseService returns the gRPC service behind client.Lease, or nil if the program has replaced
+// either of them. It may use the connection of another client, from which the Lease was borrowed.
+func (c *Client) LeaseService() pb.LeaseClient {
+	api := withoutNamespaces(c.client.Lease)
+	if !sameImplementation(api, stockLease) {
+		return nil
+	}
+	return fieldAs[pb.LeaseClient](fieldAs[pb.LeaseClient](api, "remote"), "lc")
+}
+
+// LeaseCtx returns a context that is canceled by client.Lease.Close. It is never canceled if the
+// program has replaced client.Lease.
+func (c *Client) LeaseCtx() context.Context {
+	api := withoutNamespaces(c.client.Lease)
+	if reflect.TypeOf(api) != reflect.TypeOf(stockLease) {
+		return context.Background()
+	}
+	return cmp.Or(fieldAs[context.Context](api, "stopCtx"), context.Background())
+}
+
+// StreamsMayLogIn reports whether opening a stream may cost the server a password check. The
+// credentials of a borrowed connection are unknown.
+func (c *Client) StreamsMayLogIn() bool {
+	return c.client.Username != "" || c.client.ActiveConnection() == nil
+}
+
+var namespaced = reflect.TypeOf(namespace.NewLease(nil, ""))
+
+// withoutNamespaces unwraps api. A namespace changes only which keys TimeToLive lists.
+func withoutNamespaces(api v3.Lease) v3.Lease {
+	for reflect.TypeOf(api) == namespaced {
+		api = fieldAs[v3.Lease](api, "Lease")
+	}
+	return api
+}
+
+// KeepAliveOnce calls client.KeepAliveOnce and limits its retries. By itself that method retries
+// without a pause for as long as a member refuses.
+func (c *Client) KeepAliveOnce(ctx context.Context, id v3.LeaseID) (*v3.LeaseKeepAliveResponse, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	return c.client.KeepAliveOnce(&fewRetries{Context: ctx, cancel: cancel}, id)
+}
+
+// fewRetries is a context that is canceled after a few calls of Err. KeepAliveOnce calls Err after
+// each failure (isHaltErr in client/v3), and a wrapper of the client may call it too.
+type fewRetries struct {
+	context.Context
+
+	cancel context.CancelFunc
+	calls  atomic.Int32
+}
+
+// Err implements [context.Context].
+func (c *fewRetries) Err() error {
+	if c.calls.Add(1) > 8 {
+		c.cancel()
+	}
+	return c.Context.Err()
+}

@@ -1,0 +1,97 @@
+// Package rawclient contains everything that depends on private details of etcd's client or of
+// gRPC. Review it when either is upgraded.
+//
+// Each assumption has a test. If one does not hold in the versions that a program is built with,
+// the package falls back to the public API.
+package rawclient
+
+import (
+	"cmp"
+	"context"
+	"reflect"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	v3 "go.etcd.io/etcd/client/v3"
+)
+
+// Client gives access to an etcd client without the client's own retries.
+//
+// etcd's client silently retries reads and lease requests that a server refuses, a hundred times at
+// intervals of 25 ms. A caller with its own retries would take the server for unresponsive and
+// multiply the load. An API that the program has replaced or wrapped is never bypassed.
+type Client struct {
+	client *v3.Client
+
+	ownKV, rawKV v3.KV // nil if the program had replaced client.KV
+	redial       redialState
+}
+
+// New returns a Client for client.
+func New(client *v3.Client) *Client {
+	c := &Client{client: client}
+	if conn := client.ActiveConnection(); conn != nil && sameImplementation(client.KV, stockKV) {
+		c.ownKV = client.KV
+		c.rawKV = v3.NewKVFromKVClient(pb.NewKVClient(conn), client)
+	}
+	return c
+}
+
+// Ctx returns a context that is canceled when the client is closed. It is not nil even if the
+// client is a struct literal.
+func (c *Client) Ctx() context.Context { return cmp.Or(c.client.Ctx(), context.Background()) }
+
+// KV returns the client's KV API, if possible without retries.
+func (c *Client) KV() v3.KV {
+	if c.client.KV == c.ownKV {
+		return c.rawKV
+	}
+	return c.client.KV
+}
+
+// NewWatcher returns another Watcher on the client's connection, or nil if the program has replaced
+// client.Watcher.
+func (c *Client) NewWatcher() v3.Watcher {
+	if c.client.ActiveConnection() == nil || !sameImplementation(c.client.Watcher, stockWatcher) {
+		return nil
+	}
+	return v3.NewWatcher(c.client)
+}
+
+// The implementations that v3.New installs.
+var (
+	stockKV      = v3.NewKV(&v3.Client{})
+	stockLease   = v3.NewLease(&v3.Client{})
+	stockWatcher = v3.NewWatcher(&v3.Client{})
+)
+
+// sameImplementation reports whether api and the gRPC client behind it have the same types as in
+// stock. A program can replace either of the two.
+func sameImplementation[API any](api, stock API) bool {
+	if reflect.TypeOf(api) != reflect.TypeOf(stock) {
+		return false
+	}
+	got, want := field(api, "remote"), field(stock, "remote")
+	return got.IsValid() && reflect.TypeOf(got.Interface()) == reflect.TypeOf(want.Interface())
+}
+
+// field returns a field, exported or not, of the struct to which ptr points. It returns the zero
+// Value if there is no such field.
+func field[P any](ptr P, name string) reflect.Value {
+	v := reflect.ValueOf(ptr)
+	if v.Kind() != reflect.Pointer || v.Elem().Kind() != reflect.Struct {
+		return reflect.Value{}
+	}
+	f := v.Elem().FieldByName(name)
+	if !f.IsValid() {
+		return f
+	}
+	return reflect.NewAt(f.Type(), f.Addr().UnsafePointer()).Elem()
+}
+
+// fieldAs returns the value of a field, or the zero T if there is no such field of that type.
+func fieldAs[T, P any](ptr P, name string) (value T) {
+	if f := field(ptr, name); f.IsValid() {
+		value, _ = reflect.TypeAssert[T](f)
+	}
+	return value
+}

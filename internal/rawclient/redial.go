@@ -1,0 +1,107 @@
+package rawclient
+
+import (
+	"math/rand/v2"
+	"reflect"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/connectivity"
+)
+
+// redialState paces the attempts to reconnect.
+type redialState struct {
+	mu      sync.Mutex // guards the fields below
+	planned bool       // a timer will make the next attempt
+	began   time.Time  // the first attempt since there was a connection
+	needed  time.Time  // the last call of Redial
+}
+
+const (
+	// The pause between two attempts is a twentieth of the outage so far, within these bounds.
+	minRedialPause = 250 * time.Millisecond
+	maxRedialPause = 2 * time.Second
+	// maxRedial is how long the attempts continue after the last call of Redial.
+	maxRedial = time.Minute
+)
+
+// Redial dials the members that have no connection, and continues until at least one is connected.
+// Call it when a request has failed or got no response. By itself gRPC waits up to two minutes
+// between attempts, so a server may have been back for longer than a lease lives.
+func (c *Client) Redial() {
+	r := &c.redial
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.needed = time.Now()
+	if !r.planned && c.client.ActiveConnection() != nil {
+		r.began = r.needed
+		c.dial()
+	}
+}
+
+// Connect calls Redial if the client has no connection. Call it before a request that would wait
+// for one.
+func (c *Client) Connect() {
+	if c.connecting() {
+		c.Redial()
+	}
+}
+
+// connecting reports whether the client has no connection, although it has tried to get one.
+func (c *Client) connecting() bool {
+	conn := c.client.ActiveConnection()
+	if conn == nil {
+		return false
+	}
+	state := conn.GetState()
+	return state == connectivity.Connecting || state == connectivity.TransientFailure
+}
+
+// dial makes one attempt and plans the next. The caller holds c.redial.mu.
+func (c *Client) dial() {
+	r := &c.redial
+	resetBackoff(c.client.ActiveConnection())
+	r.planned = true
+	pause := min(max(time.Since(r.began)/20, minRedialPause), maxRedialPause)
+	time.AfterFunc(pause-rand.N(pause/10), func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.planned = false
+		if c.connecting() && time.Since(r.needed) < maxRedial {
+			c.dial()
+		}
+	})
+}
+
+// resetBackoff is conn.ResetConnectBackoff without its data race. That method iterates over the map
+// of subchannels after it has released the mutex, which crashes the program if SetEndpoints changes
+// the map meanwhile. So it is called on an empty ClientConn that has a copy of the map.
+//
+// If gRPC has changed, resetBackoff does nothing, and gRPC reconnects at its own pace.
+func resetBackoff(conn *grpc.ClientConn) {
+	if !canResetBackoff() {
+		return
+	}
+	standIn := new(grpc.ClientConn)
+	subchannels, copied := field(conn, "conns"), field(standIn, "conns")
+	copied.Set(reflect.MakeMap(subchannels.Type()))
+	mu, _ := reflect.TypeAssert[*sync.RWMutex](field(conn, "mu").Addr())
+	mu.RLock()
+	for key, value := range subchannels.Seq2() {
+		copied.SetMapIndex(key, value)
+	}
+	mu.RUnlock()
+	standIn.ResetConnectBackoff()
+}
+
+// canResetBackoff reports whether grpc.ClientConn has the fields that resetBackoff uses, and whether
+// ResetConnectBackoff works without the others.
+var canResetBackoff = sync.OnceValue(func() (ok bool) {
+	defer func() { ok = recover() == nil && ok }()
+	conn := new(grpc.ClientConn)
+	conn.ResetConnectBackoff()
+	mu, subchannels := field(conn, "mu"), field(conn, "conns")
+	return mu.IsValid() && mu.Type() == reflect.TypeFor[sync.RWMutex]() &&
+		subchannels.IsValid() && subchannels.Type().String() == "map[*grpc.addrConn]struct {}"
+})

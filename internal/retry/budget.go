@@ -1,0 +1,92 @@
+package retry
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+const (
+	// maxTokens is the size of a full budget.
+	maxTokens = 5
+	// responsesPerToken keeps the extra load on a slow server at hedgeWidth/responsesPerToken, or 6%.
+	responsesPerToken = 50
+)
+
+// budget limits the extra requests of one client. A hedge costs one token, and so does a retry after
+// a server has reported that it is overloaded.
+//
+// A client cannot tell a slow cluster from an unresponsive member until it has tried. If an extra
+// request gets a prompt response, the cluster has capacity, and the budget gains two tokens. The
+// number of calls that get past an unresponsive member therefore doubles with each round trip. On a
+// slow cluster extra requests are slow too, and the budget stays empty.
+type budget struct {
+	spent chan struct{} // one element for each missing token; blocked senders are served in order
+
+	mu        sync.Mutex // guards the fields below
+	responses int
+	latency   time.Duration // of the last response
+	lastSpent time.Time
+}
+
+// spend waits for permission to send an extra request for a call that began at the given time. It
+// returns false if ctx is done first.
+//
+// An empty budget must not block calls forever. So a request is free if neither the call nor the
+// client's last extra request is more recent than twice the current latency, clamped to the range
+// from least to most.
+func (b *budget) spend(ctx context.Context, began time.Time, least, most time.Duration) bool {
+	for ctx.Err() == nil {
+		wait := b.trySpend(began, least, most)
+		if wait <= 0 {
+			return true
+		}
+		select {
+		case b.spent <- struct{}{}:
+			b.mu.Lock()
+			b.lastSpent = time.Now()
+			b.mu.Unlock()
+			return true
+		case <-time.After(min(wait, least)): // the latency may drop meanwhile
+		case <-ctx.Done():
+		}
+	}
+	return false
+}
+
+// trySpend takes a token or a free request. If there is neither, it returns the positive time until
+// a request will be free.
+func (b *budget) trySpend(began time.Time, least, most time.Duration) (wait time.Duration) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	select {
+	case b.spent <- struct{}{}:
+	default:
+		wait = min(max(2*b.latency, least), most) - min(time.Since(began), time.Since(b.lastSpent))
+	}
+	if wait <= 0 {
+		b.lastSpent = time.Now()
+	}
+	return wait
+}
+
+// earn records the response that has completed a call. helped means that it was a prompt response
+// to an extra request.
+func (b *budget) earn(latency time.Duration, helped bool) {
+	if len(b.spent) == 0 {
+		return
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.latency = latency
+	b.responses++
+	tokens := 0
+	if helped {
+		tokens = 2
+	} else if b.responses%responsesPerToken == 0 {
+		tokens = 1
+	}
+	for range min(tokens, len(b.spent)) {
+		<-b.spent
+	}
+}

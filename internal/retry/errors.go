@@ -1,0 +1,68 @@
+package retry
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"example.com/etcd/concurrency/internal/rawclient"
+)
+
+// ErrNoAnswer is the reason for sending a request again that has had no response so far.
+var ErrNoAnswer = errors.New("concurrency: no answer yet")
+
+// Transient reports whether err is temporary, such as a lost connection or an election among
+// the servers. Callers ask about their own context first: a timeout that is not theirs is the server's.
+func Transient(err error) bool {
+	var answer rpctypes.EtcdError
+	if errors.As(err, &answer) {
+		// etcd reports a lost or changed leader, a stopping server and its own timeouts as Unavailable
+		// (rpctypes/error.go).
+		return answer.Code() == codes.Unavailable || overloaded(err) || answer.Error() == learnerText
+	}
+	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
+		return true
+	}
+	switch status.Code(err) {
+	case codes.Unavailable, codes.Internal, codes.DeadlineExceeded, codes.Canceled:
+		return true
+	}
+	text := err.Error()
+	return slices.ContainsFunc(transientTexts, func(suffix string) bool { return strings.HasSuffix(text, suffix) })
+}
+
+// transientTexts ends the messages of transient errors for which the servers have no code.
+var transientTexts = []string{
+	learnerText,
+	"raft proposal dropped",
+	"raft: stopped", // a member that was removed from the cluster
+	// Servers with an older gRPC, such as Debian's, answer this way when the call's deadline has passed. That
+	// can be a moment before the caller's own timer fires.
+	context.DeadlineExceeded.Error(),
+	context.Canceled.Error(),
+}
+
+// learnerText is how a learner refuses requests that other members serve. The name and the code of
+// that error depend on the version of etcd.
+const learnerText = "etcdserver: rpc not supported for learner"
+
+// overloaded reports whether err means that the server cannot keep up. A request that has timed out
+// stays in the server's queue, so retrying it adds to the backlog.
+func overloaded(err error) bool {
+	return errors.Is(err, rpctypes.ErrTooManyRequests) || errors.Is(err, rpctypes.ErrTimeout)
+}
+
+// Answered reports whether err proves that the request was not applied. A server that has just run
+// out of space applies the request and complains afterwards (server/etcdserver/apply/quota.go).
+func Answered(err error) bool {
+	var answer rpctypes.EtcdError
+	if errors.As(err, &answer) {
+		return answer.Code() != codes.Unavailable && !errors.Is(err, rpctypes.ErrNoSpace)
+	}
+	return rawclient.TooLargeToSend(err)
+}

@@ -1,0 +1,56 @@
+package retry
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	v3 "go.etcd.io/etcd/client/v3"
+)
+
+// MaxPause bounds the pauses between retries, so that a server that is back is noticed soon. etcd's
+// client waits as long before it renews leases again (retryConnWait in client/v3/lease.go).
+const MaxPause = 500 * time.Millisecond
+
+// Pause waits before the n-th retry, counted from zero, or until ctx ends.
+func Pause(ctx context.Context, n int) { Sleep(ctx, backoff(n)) }
+
+// backoff is the pause before the n-th retry: 10 ms at first, then twice as long each time, up to [MaxPause].
+// Up to half of it is left out at random, so that clients that failed together do not return together.
+func backoff(n int) time.Duration {
+	return Jitter(min(10*time.Millisecond<<min(n, 10), MaxPause))
+}
+
+// Sleep waits for d, or until ctx ends.
+func Sleep(ctx context.Context, d time.Duration) {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+}
+
+// Jitter leaves up to half of d out at random.
+func Jitter(d time.Duration) time.Duration { return d - rand.N(d/2+1) }
+
+// Spread leaves up to a tenth of d out at random, so that what began together does not stay together.
+func Spread(d time.Duration) time.Duration { return d - rand.N(d/10+1) }
+
+// UntilClosed returns a context that ends with ctx and when the client is closed.
+func UntilClosed(ctx context.Context, client *v3.Client) (context.Context, context.CancelFunc) {
+	return Join(ctx, client.Ctx())
+}
+
+// Join returns a context that is derived from ctx and also ends with other.
+func Join(ctx, other context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	if other.Err() != nil {
+		cancel() // AfterFunc would do it a moment later
+	}
+	stop := context.AfterFunc(other, cancel)
+	return ctx, func() {
+		stop()
+		cancel()
+	}
+}
