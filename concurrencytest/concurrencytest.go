@@ -1,6 +1,6 @@
 // Package concurrencytest lets you test what your program does when it loses a lock, a leadership or its
 // connection to etcd. It runs a real etcd server and your code in virtual time, so that an hour of leases
-// and timeouts takes a fraction of a second.
+// and timeouts takes a second or two.
 //
 //	func TestJobStopsWhenItsLockIsLost(t *testing.T) {
 //		concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
@@ -18,11 +18,19 @@
 //
 // # Virtual time
 //
-// Inside [Run], time stands still while any goroutine has work to do, and jumps to the next timer when all of
-// them wait (see testing/synctest). So everything that your code waits for has to be made inside: channels,
-// timers, contexts, clients. Waiting for anything else, such as a network connection, a file or a mutex that is
-// held outside, keeps time from moving. Run then ends the test after ten seconds and prints which goroutines do
-// that. All goroutines that your code starts have to end before the function returns.
+// Inside [Run], time stands still while any goroutine is running, and jumps to the next timer when
+// all of them are blocked; see [testing/synctest]. Create everything that your code waits for inside
+// Run: channels, timers, contexts and clients. A goroutine that is blocked on anything else, such as
+// a socket or a sync.Mutex, stops the clock. In particular, httptest.NewServer stops it for good;
+// call the handler with an httptest.ResponseRecorder instead.
+//
+// # Stuck tests
+//
+// A test cannot end before the goroutines that it started inside Run. So if the clock stands still
+// for ten seconds of real time, or Run takes more than five minutes, the test binary panics, as it
+// does after the timeout of go test. The message names the test and shows what its goroutines are
+// waiting for. A client that starts more than 5,000 requests at the same instant is assumed to be in
+// an endless loop, and also causes a panic.
 package concurrencytest
 
 import (
@@ -36,8 +44,11 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
-// Run starts an etcd server in virtual time and calls f with it. When f has returned it closes all clients and
-// stops the server. Tests with Run must not be parallel to each other.
+// Run starts an etcd server in virtual time and calls f with it. After f and its t.Cleanup functions
+// have returned, Run closes all clients and stops the server. All other goroutines must then exit.
+//
+// Each call has its own server and clock, so tests can run in parallel. Call t.Parallel and t.Run
+// outside f, as [testing/synctest] requires.
 func Run(t *testing.T, f func(t *testing.T, etcd *Server)) {
 	t.Helper()
 	virtual.Run(t, virtual.Options{Still: 10 * time.Second}, func(b *virtual.Bubble) {
@@ -45,7 +56,7 @@ func Run(t *testing.T, f func(t *testing.T, etcd *Server)) {
 	})
 }
 
-// Server is an etcd server of one member. To delete a key, or to revoke a lease before it expires, use a client
+// Server is a single-member etcd server. To delete a key, or to revoke a lease before it expires, use a client
 // other than the one of the code under test.
 type Server struct {
 	bubble  *virtual.Bubble
@@ -59,7 +70,9 @@ func (s *Server) Client() (*clientv3.Client, *Network) {
 	return client, &Network{network}
 }
 
-// Restart stops the server, and starts it on the same data after the downtime.
+// Restart stops the server, and starts it on the same data after the downtime. It returns when the
+// server is ready, which takes another two seconds. Requests in flight may fail. New requests wait
+// for the server until their context is done, as they do with a real connection.
 func (s *Server) Restart(downtime time.Duration) {
 	s.bubble.Server().Stop()
 	time.Sleep(downtime)
@@ -76,7 +89,7 @@ func (n *Network) SetLatency(roundTrip time.Duration) {
 	n.network.SetRoundTrip(virtual.RoundTrip{Min: roundTrip, Max: roundTrip})
 }
 
-// Disconnect breaks all connections. The client connects again at once.
+// Disconnect breaks all connections. The client reconnects immediately.
 func (n *Network) Disconnect() { n.network.Cut() }
 
 // Stall lets nothing through for d, in either direction, while the connections stay open. What was sent

@@ -2,16 +2,20 @@ package concurrencytest_test
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
+	"runtime/metrics"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
 )
 
 // What the examples don't show: which of the faults cost a session of 10 s, and with which cause it ends.
-func TestFaults(t *testing.T) {
+func TestRun_ParallelFaults(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		fault func(*concurrencytest.Server, *concurrencytest.Network, *concurrency.Session)
@@ -34,6 +38,7 @@ func TestFaults(t *testing.T) {
 		}, concurrency.ErrLeaseGone},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
+			t.Parallel()
 			concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 				client, network := etcd.Client()
 				session, err := concurrency.NewSession(client, concurrency.WithTTL(10))
@@ -52,4 +57,44 @@ func TestFaults(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRun_LeavesTheProcessAlone(t *testing.T) {
+	gcSettings := func() [2]uint64 {
+		samples := []metrics.Sample{{Name: "/gc/gogc:percent"}, {Name: "/gc/gomemlimit:bytes"}}
+		metrics.Read(samples)
+		return [2]uint64{samples[0].Value.Uint64(), samples[1].Value.Uint64()}
+	}
+	before := gcSettings()
+	var ids []string
+	for range 3 {
+		concurrencytest.Run(t, func(t *testing.T, _ *concurrencytest.Server) {
+			require.Equal(t, before, gcSettings())
+			id := rand.Text()
+			require.NotContains(t, ids, id)
+			ids = append(ids, id)
+		})
+	}
+}
+
+func TestRun_CleanupCanUseTheServer(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		client, _ := etcd.Client()
+		session, err := concurrency.NewSession(client)
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, session.Close()) })
+	})
+}
+
+func TestServer_WriteWaitsForRestart(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		client, _ := etcd.Client()
+		written := make(chan error, 1)
+		time.AfterFunc(time.Second, func() {
+			_, err := client.Put(t.Context(), "key", "value")
+			written <- err
+		})
+		etcd.Restart(time.Minute)
+		require.NoError(t, <-written)
+	})
 }

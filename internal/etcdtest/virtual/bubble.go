@@ -1,13 +1,9 @@
 package virtual
 
 import (
-	crand "crypto/rand"
-	"encoding/binary"
 	"fmt"
 	"hash/fnv"
-	"io"
 	"math/rand/v2"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -22,7 +18,7 @@ const spread = int64(time.Millisecond / 10)
 
 // Options are the options of [Run]. The zero value is valid.
 type Options struct {
-	// Seed determines all random choices.
+	// Seed determines the random choices of the networks and of [Bubble.Rand].
 	Seed uint64
 	// Trace is called with every event of every network, in order. It must not call this package, because a mutex is
 	// held meanwhile.
@@ -43,7 +39,8 @@ type Bubble struct {
 	server *Server
 	trace  func(Event)
 	exact  bool           // see Options.Coincide
-	over   atomic.Bool    // the function given to Run has returned
+	over   atomic.Bool    // the bubble is being closed
+	clock  atomic.Int64   // a recent value of Now, for the watchdog
 	calls  sync.WaitGroup // goroutines that carry messages
 
 	mu       sync.Mutex // guards the fields below; never held across a wait
@@ -53,17 +50,16 @@ type Bubble struct {
 	many     int                // when there are more instants than that, those in the past are deleted
 }
 
-// Run starts an etcd server in a bubble and calls f. When f has returned, it closes all clients, stops the server and
-// deletes its data, and waits for all goroutines of the bubble.
+// Run starts an etcd server in a bubble and calls f. After f and the cleanup functions of
+// [Bubble.T] have returned, it closes all clients, stops the server, deletes its data, and waits for
+// all goroutines of the bubble. Parallel tests may call Run.
 //
-// If virtual time stands still, or the run exceeds its limit in real time, Run prints the stacks of the bubble's
-// goroutines and ends the process with status 1.
+// If virtual time stands still, or the run exceeds its limit in real time, the process panics with
+// the stacks of the bubble's goroutines.
 func Run(t *testing.T, o Options, f func(b *Bubble)) {
 	t.Helper()
 	w := newWatchdog(o)
 	defer w.stop()
-	defer seedRaft(o.Seed)()
-	defer holdGarbage()()
 	synctest.Test(t, func(t *testing.T) {
 		b := &Bubble{
 			t: t, seed: o.Seed, begin: time.Now(), trace: o.Trace, exact: o.Coincide,
@@ -73,75 +69,13 @@ func Run(t *testing.T, o Options, f func(b *Bubble)) {
 		if b.server, err = newServer(); err != nil {
 			t.Fatal(err)
 		}
-		defer b.close()
-		stop := b.beat(w)
-		defer stop()
+		t.Cleanup(w.attach(b))
+		t.Cleanup(b.close)
 		if err := b.server.Start(); err != nil {
 			t.Fatal(err)
 		}
 		f(b)
 	})
-}
-
-// randomness replaces the source of crypto/rand for the whole life of the process, because servers outside of bubbles
-// may read from it at any time.
-var randomness = &reader{system: crand.Reader}
-
-func init() { crand.Reader = randomness }
-
-// reader reads from the system's source, or from a seeded one.
-type reader struct {
-	system io.Reader
-
-	mu     sync.Mutex    // guards seeded
-	seeded *rand.ChaCha8 // nil: read from system
-}
-
-// Read implements io.Reader.
-func (r *reader) Read(p []byte) (int, error) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.seeded == nil {
-		return r.system.Read(p)
-	}
-	return r.seeded.Read(p)
-}
-
-// from sets the seeded source.
-func (r *reader) from(seeded *rand.ChaCha8) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.seeded = seeded
-}
-
-// seedRaft makes the election timeouts depend on the seed until restore is called. Raft draws them with crypto/rand.
-func seedRaft(seed uint64) (restore func()) {
-	var key [32]byte
-	binary.LittleEndian.PutUint64(key[:], seed)
-	randomness.from(rand.NewChaCha8(key))
-	return func() { randomness.from(nil) }
-}
-
-// beat shows the watchdog every virtual second that time moves on, and collects garbage from time to time, until stop
-// is called. It runs at instants at which no other goroutine does, see [aside].
-func (b *Bubble) beat(w *watchdog) (stop func()) {
-	done := make(chan struct{})
-	b.calls.Go(func() {
-		time.Sleep(aside)
-		ticker := time.NewTicker(time.Second)
-		defer ticker.Stop()
-		for {
-			select {
-			case <-ticker.C:
-				if w.beats.Add(1)%int64(collected/time.Second) == 0 {
-					runtime.GC()
-				}
-			case <-done:
-				return
-			}
-		}
-	})
-	return func() { close(done) }
 }
 
 // close closes all clients and the server.
@@ -277,6 +211,7 @@ func (b *Bubble) slowness(n *Network) time.Duration {
 
 // record calls [Options.Trace].
 func (b *Bubble) record(e Event) {
+	b.clock.Store(int64(e.At))
 	if b.trace == nil {
 		return
 	}

@@ -28,15 +28,15 @@ func newClient(n *Network) (*clientv3.Client, error) {
 		DialOptions: []grpc.DialOption{
 			grpc.WithChainUnaryInterceptor(func(
 				ctx context.Context, method string, req, reply any,
-				_ *grpc.ClientConn, _ grpc.UnaryInvoker, _ ...grpc.CallOption,
+				_ *grpc.ClientConn, _ grpc.UnaryInvoker, opts ...grpc.CallOption,
 			) error {
-				return n.Invoke(ctx, method, req, reply)
+				return n.Invoke(ctx, method, req, reply, opts...)
 			}),
 			grpc.WithChainStreamInterceptor(func(
 				ctx context.Context, desc *grpc.StreamDesc, _ *grpc.ClientConn, method string,
-				_ grpc.Streamer, _ ...grpc.CallOption,
+				_ grpc.Streamer, opts ...grpc.CallOption,
 			) (grpc.ClientStream, error) {
-				return n.NewStream(ctx, desc, method)
+				return n.NewStream(ctx, desc, method, opts...)
 			}),
 		},
 	})

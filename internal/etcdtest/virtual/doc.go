@@ -10,8 +10,8 @@
 // # Seeds
 //
 // Every decision of a network comes from the seed. Unless [Options.Coincide] is set, no two messages arrive at one
-// instant, so the seed also decides their order. Raft's election timeouts come from the seed too, and garbage is collected
-// while nobody is awake. What the seed can't decide is which ready case a select takes, the order of a map, and the order of
+// instant, so the seed also decides their order. It does not decide Raft's election timeouts, when garbage
+// is collected, which ready case a select takes, the order of a map, and the order of
 // timers and goroutines of one instant. On one processor (GOMAXPROCS=1) without preemption (GODEBUG=asyncpreemptoff=1) a
 // run is more likely to repeat.
 //

@@ -296,9 +296,9 @@ func (p *pending) answer(resp proto.Message, err error) {
 
 // Invoke implements grpc.ClientConnInterface: it makes a call that has one answer.
 func (n *Network) Invoke(
-	ctx context.Context, name string, req, reply any, _ ...grpc.CallOption,
+	ctx context.Context, name string, req, reply any, opts ...grpc.CallOption,
 ) error {
-	if err := n.over(ctx); err != nil {
+	if err := n.connect(ctx, opts); err != nil {
 		return err
 	}
 	if size := proto.Size(req.(proto.Message)); size > largest {
@@ -333,6 +333,25 @@ func (n *Network) Invoke(
 		proto.Merge(reply.(proto.Message), p.resp)
 	}
 	return err
+}
+
+// connect waits until the server is running if the call has the option [grpc.WaitForReady], which
+// client/v3 sets by default. Other calls to a stopped server are refused.
+func (n *Network) connect(ctx context.Context, opts []grpc.CallOption) error {
+	waits := false
+	for _, opt := range opts {
+		if o, ok := opt.(grpc.FailFastCallOption); ok {
+			waits = !o.FailFast
+		}
+	}
+	if started := n.bubble.server.nextStart(); waits && started != nil {
+		select {
+		case <-started:
+		case <-ctx.Done():
+		case <-n.client.Ctx().Done():
+		}
+	}
+	return n.over(ctx)
 }
 
 // await waits for an answer until the caller has given up.
@@ -394,6 +413,9 @@ func (n *Network) deliver(
 	defer life.calls.Done()
 	if d := n.bubble.slowness(n); d > 0 {
 		n.travel(pass.link, n.after(d))
+	}
+	if !n.bubble.server.capacity.admit(life.ctx) {
+		return nil, errCut
 	}
 	n.record(pass.call, pass.kind, Arrived, "")
 	return life.call(incoming(life.ctx, ctx), name, req)

@@ -57,10 +57,12 @@ var errCut = status.Error(codes.Unavailable, "error reading from server: EOF")
 // Server is a real etcd server of one member without a listener. Its methods may be called from
 // any goroutine of the bubble, but for Start and Stop: those from one at a time.
 type Server struct {
-	dir string
+	dir      string
+	capacity capacity
 
-	mu   sync.Mutex // guards life; never held across a call
-	life *life      // nil while stopped
+	mu      sync.Mutex    // guards the fields below; never held across a call
+	life    *life         // nil while stopped
+	started chan struct{} // closed by the next Start; nil while running
 }
 
 // life is what a server is between a start and a stop.
@@ -94,7 +96,9 @@ func newServer() (*Server, error) {
 	if err := os.RemoveAll(dir); err != nil { // of a process that was killed
 		return nil, err
 	}
-	return &Server{dir: dir}, os.Mkdir(dir, 0o700)
+	s := &Server{dir: dir, started: make(chan struct{})}
+	s.capacity.turn = make(chan struct{}, 1)
+	return s, os.Mkdir(dir, 0o700)
 }
 
 // Start starts the server on the data that it had before. It returns when the server
@@ -122,6 +126,8 @@ func (s *Server) Start() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.life = newLife(etcd)
+	close(s.started)
+	s.started = nil
 	return nil
 }
 
@@ -206,16 +212,17 @@ func (yielder) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.Ch
 
 func init() { wal.SegmentSizeBytes = segment }
 
-// Stop ends the server: calls under way and streams break, later calls are refused. It returns
-// when the data is free. Stopping a stopped server does nothing.
+// Stop ends the server: streams and calls in flight break, and later calls wait for Start. It
+// returns when the data is free. Stopping a stopped server does nothing.
 func (s *Server) Stop() {
 	s.mu.Lock()
 	l := s.life
-	s.life = nil
-	s.mu.Unlock()
 	if l == nil {
+		s.mu.Unlock()
 		return
 	}
+	s.life, s.started = nil, make(chan struct{})
+	s.mu.Unlock()
 	l.cancel()
 	l.calls.Wait()
 	l.etcd.HardStop()
@@ -238,6 +245,13 @@ func (s *Server) Etcd() *etcdserver.EtcdServer {
 		return nil
 	}
 	return s.life.etcd
+}
+
+// nextStart returns a channel that the next Start closes, or nil if the server is running.
+func (s *Server) nextStart() <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.started
 }
 
 // enter gives the life that a call is carried out in, nil while the server is stopped. The

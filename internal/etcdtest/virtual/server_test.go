@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -55,8 +56,10 @@ func TestServerStopsAndStarts(t *testing.T) {
 			b.Server().Stop()
 			require.False(t, b.Server().Running())
 			require.Nil(t, b.Server().Etcd())
-			_, err = client.Get(ctx, "k")
-			require.Equal(t, codes.Unavailable, status.Code(err), "%v", err)
+			bounded, cancel := context.WithTimeout(ctx, 3*time.Second)
+			_, err = client.Get(bounded, "k")
+			cancel()
+			require.ErrorIs(t, err, context.DeadlineExceeded)
 			begin := b.Now()
 			require.NoError(t, b.Server().Start())
 			require.Equal(t, 2*time.Second, b.Now()-begin, "each start takes the same time")
@@ -104,7 +107,7 @@ func TestStopBreaksWhatIsUnderWay(t *testing.T) {
 		b.Server().Stop()
 		require.NoError(t, <-done, "it had been sent")
 		go func() {
-			_, err := client.Put(ctx, "k", "v")
+			_, err := etcdserverpb.NewKVClient(n).Put(ctx, &etcdserverpb.PutRequest{}) // without WaitForReady
 			done <- err
 		}()
 		require.Equal(t, codes.Unavailable, status.Code(<-done))
@@ -124,5 +127,27 @@ func TestRunEndsWhatIsOpen(t *testing.T) {
 			client.Watch(ctx, "k")
 			client.KeepAlive(ctx, 4711)
 		}
+	})
+}
+
+func TestServer_Capacity(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		client, _ := b.Client("a")
+		b.Server().SetCapacity(10)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		for i := range 100 {
+			go client.Put(ctx, fmt.Sprint("k", i), "")
+		}
+		b.Sleep(2050 * time.Millisecond)
+		require.Equal(t, 80, b.Server().Backlog())
+
+		b.Server().SetCapacity(100)
+		b.Sleep(time.Second)
+		require.Zero(t, b.Server().Backlog())
+		resp, err := client.Get(t.Context(), "k", clientv3.WithPrefix())
+		require.NoError(t, err)
+		require.Len(t, resp.Kvs, 100, "abandoned requests are applied, too")
 	})
 }

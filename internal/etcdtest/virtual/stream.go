@@ -132,9 +132,9 @@ func (s *stream) held() (until time.Time, ok bool) {
 
 // NewStream implements grpc.ClientConnInterface.
 func (n *Network) NewStream(
-	ctx context.Context, _ *grpc.StreamDesc, method string, _ ...grpc.CallOption,
+	ctx context.Context, _ *grpc.StreamDesc, method string, opts ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
-	if err := n.over(ctx); err != nil {
+	if err := n.connect(ctx, opts); err != nil {
 		return nil, err
 	}
 	s := &stream{n: n, ctx: ctx, method: method, kind: kindOf(method), ended: make(chan struct{})}

@@ -4,64 +4,96 @@ import (
 	"cmp"
 	"fmt"
 	"os"
+	"regexp"
 	"runtime"
+	"runtime/debug"
 	"strings"
-	"sync/atomic"
 	"time"
 )
 
-// watchdog looks at a bubble from outside, in real time.
+// watchdog observes a bubble from outside, in real time.
 type watchdog struct {
-	beats atomic.Int64 // virtual seconds that have passed
-	done  chan struct{}
+	attached chan watched // buffered, so that the bubble never waits for the outside
+	done     chan struct{}
 }
 
-// newWatchdog starts to watch. It ends the process if virtual time stands still, or
-// the run takes too long.
+// watched is a bubble with the label that its goroutines have in stack traces.
+type watched struct {
+	*Bubble
+	label string
+}
+
+var bubbleLabel = regexp.MustCompile(`synctest bubble \d+`)
+
+// newWatchdog starts a watchdog. It must be called outside the bubble.
 func newWatchdog(o Options) *watchdog {
-	w := &watchdog{done: make(chan struct{})}
-	still, whole := cmp.Or(o.Still, time.Minute), cmp.Or(o.RealTime, 5*time.Minute)
-	go w.run(o.Seed, still, whole)
+	w := &watchdog{attached: make(chan watched, 1), done: make(chan struct{})}
+	go func() {
+		select {
+		case b := <-w.attached:
+			w.run(b, cmp.Or(o.Still, time.Minute), cmp.Or(o.RealTime, 5*time.Minute))
+		case <-w.done:
+		}
+	}()
 	return w
 }
 
-// stop ends the watching.
 func (w *watchdog) stop() { close(w.done) }
 
-func (w *watchdog) run(seed uint64, still, whole time.Duration) {
-	ticker := time.NewTicker(min(still, time.Second))
-	defer ticker.Stop()
-	begin, moved, last := time.Now(), time.Now(), int64(0)
-	for {
+// attach publishes the bubble's time every virtual second until detach is called. It must be called
+// inside the bubble.
+func (w *watchdog) attach(b *Bubble) (detach func()) {
+	w.attached <- watched{b, bubbleLabel.FindString(string(debug.Stack()))}
+	detached := make(chan struct{})
+	go func() {
+		for tick := time.Tick(time.Second); ; {
+			select {
+			case <-tick:
+				b.clock.Store(int64(b.Now()))
+			case <-detached:
+				return
+			}
+		}
+	}()
+	return func() { close(detached) }
+}
+
+// run panics if virtual time stands still or the run takes too long. It counts its own ticks, so a
+// process that was suspended, for example in a debugger, does not appear to be stuck.
+func (w *watchdog) run(b watched, still, whole time.Duration) {
+	interval := min(still, time.Second)
+	var elapsed, moved time.Duration
+	var last int64
+	for tick := time.Tick(interval); ; {
 		select {
 		case <-w.done:
 			return
-		case <-ticker.C:
+		case <-tick:
 		}
-		now := w.beats.Load()
-		if now != last {
-			moved, last = time.Now(), now
+		elapsed += interval
+		if now := b.clock.Load(); now != last {
+			moved, last = elapsed, now
 		}
 		switch {
-		case time.Since(moved) > still:
-			w.bark(seed, "virtual time has stood still for %v", still)
-		case time.Since(begin) > whole:
-			w.bark(seed, "the run has taken more than %v", whole)
+		case elapsed-moved >= still:
+			b.abort("virtual time has stood still for " + still.String())
+		case elapsed >= whole:
+			b.abort("the run has taken more than " + whole.String())
 		}
 	}
 }
 
-// bark prints what the goroutines of the bubble wait for and ends the process: a goroutine
-// that waits for something outside the bubble can't be made to end.
-func (w *watchdog) bark(seed uint64, why string, args ...any) {
-	fmt.Fprintf(os.Stderr, "virtual: seed %d, virtual second %d: %s\n%s",
-		seed, w.beats.Load(), fmt.Sprintf(why, args...), stacks())
-	os.Exit(1)
+// abort panics. Failing only the test is impossible: a test cannot end before its bubble, and
+// nothing can stop the bubble's goroutines.
+func (b watched) abort(reason string) {
+	report := fmt.Sprintf("concurrency: %s is stuck after %v of virtual time: %s\n%s",
+		b.t.Name(), time.Duration(b.clock.Load()).Round(time.Millisecond), reason, stacks(b.label))
+	os.RemoveAll(b.server.dir) // no cleanup function will run
+	panic(report)
 }
 
-// stacks are the stacks of the goroutines that are in a bubble. First come those that keep time
-// from moving: they run, or wait for what only somebody outside the bubble can bring about.
-func stacks() string {
+// stacks returns the stacks of a bubble's goroutines, beginning with those that keep time from moving.
+func stacks(label string) string {
 	buf := make([]byte, 1<<20)
 	for runtime.Stack(buf, true) == len(buf) {
 		buf = make([]byte, 2*len(buf))
@@ -71,7 +103,7 @@ func stacks() string {
 	for stack := range strings.SplitSeq(all, "\n\n") {
 		head, _, _ := strings.Cut(stack, "\n")
 		switch {
-		case !strings.Contains(head, "synctest bubble"):
+		case bubbleLabel.FindString(head) != label:
 		case strings.Contains(head, "(durable)"):
 			waiting = append(waiting, stack)
 		default:

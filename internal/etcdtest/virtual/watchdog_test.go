@@ -14,14 +14,17 @@ import (
 
 // stuck are runs that don't end by themselves, and what is said of them.
 var stuck = map[string]struct {
-	run  func(b *virtual.Bubble)
-	says []string
+	limits virtual.Options
+	run    func(b *virtual.Bubble)
+	says   []string
 }{
 	"outside": { // waits for what only somebody outside the bubble could bring about
+		virtual.Options{Still: 5 * time.Second},
 		func(*virtual.Bubble) { <-outside },
-		[]string{"virtual time has stood still for 2s", "wait for something outside virtual time", "[chan receive, synctest bubble", "virtual_test.init.func1"},
+		[]string{"virtual time has stood still for 5s", "wait for something outside virtual time", "[chan receive, synctest bubble", "virtual_test.init.func1"},
 	},
 	"endless": { // goes on for ever
+		virtual.Options{RealTime: 5 * time.Second},
 		func(b *virtual.Bubble) {
 			for {
 				b.Sleep(time.Hour)
@@ -30,6 +33,7 @@ var stuck = map[string]struct {
 		[]string{"the run has taken more than 5s", "etcdserver.(*EtcdServer).run"},
 	},
 	"runaway": { // calls without a pause, which would take all memory
+		virtual.Options{},
 		func(b *virtual.Bubble) {
 			client, n := b.Client("a")
 			n.SetRoundTrip(virtual.RoundTrip{Min: time.Second, Max: time.Second})
@@ -39,9 +43,10 @@ var stuck = map[string]struct {
 		},
 		[]string{"client a began 5001 calls at one instant"},
 	},
-	"blocked": { // all wait for each other: that the runtime sees by itself
+	"blocked": { // all wait for each other
+		virtual.Options{RealTime: 5 * time.Second},
 		func(b *virtual.Bubble) { b.Server().Stop(); select {} },
-		[]string{"seed 4711", "the run has taken more than 5s", "[select (no cases)"},
+		[]string{"panic: concurrency: TestRun_Stuck is stuck", "the run has taken more than 5s", "[select (no cases)"},
 	},
 }
 
@@ -49,14 +54,15 @@ var outside = make(chan struct{})
 
 // A run that gets stuck prints what every goroutine of the bubble waits for, and fails. The
 // process that does so is another one.
-func TestStuck(t *testing.T) {
+func TestRun_Stuck(t *testing.T) {
 	if name := os.Getenv("STUCK"); name != "" {
-		virtual.Run(t, virtual.Options{Seed: 4711, Still: 2 * time.Second, RealTime: 5 * time.Second}, stuck[name].run)
+		virtual.Run(t, stuck[name].limits, stuck[name].run)
 		return
 	}
 	for name, want := range stuck {
 		t.Run(name, func(t *testing.T) {
-			cmd := exec.Command(os.Args[0], "-test.run=^TestStuck$")
+			t.Parallel()
+			cmd := exec.Command(os.Args[0], "-test.run=^TestRun_Stuck$")
 			cmd.Env = append(os.Environ(), "STUCK="+name)
 			out, err := cmd.CombinedOutput()
 			var exit *exec.ExitError

@@ -44,7 +44,9 @@ func Play(t *testing.T, seed uint64, o Options, evidence string) *workload.Repor
 		bounds.Still = bounds.RealTime
 	}
 	faults := map[string]int{}
+	makeReplayable(t, seed)
 	virtual.Run(t, bounds, func(b *virtual.Bubble) {
+		go collectGarbage(b.T().Context())
 		w.Bubble = b
 		w.live(slices.Repeat([]library.Library{o.Library}, w.plan.Clients))
 		faults = w.Faults()
