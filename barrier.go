@@ -345,8 +345,11 @@ func (d *DoubleBarrier) ready() string { return d.prefix + "ready" }
 // lastTicket returns the value of that key, or 0 if it is no ticket of this store: a ticket is older than the
 // key that names it.
 func lastTicket(ready *mvccpb.KeyValue) int64 {
-	last, _ := strconv.ParseInt(string(ready.GetValue()), 10, 64)
-	if last >= ready.GetModRevision() {
+	if ready == nil {
+		return 0
+	}
+	last, _ := strconv.ParseInt(string(ready.Value), 10, 64)
+	if last >= ready.ModRevision {
 		return 0
 	}
 	return last

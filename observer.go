@@ -323,7 +323,7 @@ func (o *observer) apply(resp v3.WatchResponse) (stale bool) {
 		last = ev.Kv.ModRevision
 		i := o.index(ev.Kv)
 		switch {
-		case i >= 0 && ev.Type == mvccpb.Event_DELETE:
+		case i >= 0 && ev.Type == v3.EventTypeDelete:
 			o.candidates = slices.Delete(o.candidates, i, i+1)
 		case i >= 0:
 			o.candidates[i] = candidate{ev.Kv, true}
@@ -340,7 +340,7 @@ func (o *observer) apply(resp v3.WatchResponse) (stale bool) {
 	case last > o.rev:
 		// The header may be newer than the last event. States between two events of one response are
 		// skipped, as for a slow reader.
-		o.update(watch.HeaderAt(resp.Header, last))
+		o.update(watch.HeaderOf(resp, last))
 	}
 	return false
 }

@@ -207,7 +207,7 @@ func differences(x, y *cache) (keys []string) {
 	for _, pair := range [][2]*cache{{x, y}, {y, x}} {
 		for key, kv := range pair[0].all() {
 			other, known := pair[1].get(key)
-			if known && other.GetModRevision() != kv.GetModRevision() { // 0 if the key does not exist
+			if known && orZero(other).ModRevision != orZero(kv).ModRevision { // 0 if the key does not exist
 				keys = append(keys, key)
 			}
 		}
@@ -237,4 +237,12 @@ func copies(kvs []*mvccpb.KeyValue) []*mvccpb.KeyValue {
 		}
 	}
 	return copied
+}
+
+// orZero returns kv, or an empty entry if kv is nil. Entries have no getters before api/v3 3.7.
+func orZero(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
+	if kv == nil {
+		return &mvccpb.KeyValue{}
+	}
+	return kv
 }

@@ -192,7 +192,8 @@ func (a *Attempt) result(resp *v3.TxnResponse) snapshot {
 			known.keys[w.begin] = nil
 		case w.plain && (read || a.reads.spanAt(w.begin) != nil):
 			kv := w.entry()
-			kv.ModRevision, kv.CreateRevision, kv.Version = rev, cmp.Or(old.GetCreateRevision(), rev), old.GetVersion()+1
+			old = orZero(old)
+			kv.ModRevision, kv.CreateRevision, kv.Version = rev, cmp.Or(old.CreateRevision, rev), old.Version+1
 			known.keys[w.begin] = kv
 		default: // a key that was not read has an unknown create revision, and options may keep the old value
 			delete(known.keys, w.begin)

@@ -73,7 +73,7 @@ func (a *Attempt) checks() (cmps []v3.Cmp) {
 		// The keys of a span are compared too, because the comparison of an interval ignores deletions. A key
 		// that does not exist has mod revision 0.
 		for key, kv := range a.reads.all() {
-			byKey[key] = v3.Compare(v3.ModRevision(key), "=", kv.GetModRevision())
+			byKey[key] = v3.Compare(v3.ModRevision(key), "=", orZero(kv).ModRevision)
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {

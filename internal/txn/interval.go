@@ -77,3 +77,11 @@ func (q query) size(page int) int {
 	}
 	return min(q.limit, page)
 }
+
+// extent returns the options with which a watch of the first key covers the query.
+func (q query) extent() []v3.OpOption {
+	if q.end == "" {
+		return nil
+	}
+	return []v3.OpOption{v3.WithRange(q.end)}
+}

@@ -25,20 +25,20 @@ func (a *Attempt) Get(keys ...string) string {
 	if w != nil {
 		return w.value
 	}
-	return string(kv.GetValue())
+	return string(orZero(kv).Value)
 }
 
 // Rev adds the key to the read set and returns its mod revision in the store.
 func (a *Attempt) Rev(key string) int64 {
 	a.mustRun()
-	return a.fetch(key).GetModRevision()
+	return orZero(a.fetch(key)).ModRevision
 }
 
 // Lookup returns the value of a key and whether the key exists. It adds the key to the read set, unless the
 // attempt has written it.
 func (a *Attempt) Lookup(key string) (value string, found bool) {
 	kv := a.entry(key)
-	return string(kv.GetValue()), kv != nil
+	return string(orZero(kv).Value), kv != nil
 }
 
 // Entry is like Lookup and returns all that is stored with the key. The caller may change the entry.

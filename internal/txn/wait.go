@@ -3,10 +3,8 @@ package txn
 import (
 	"context"
 	"errors"
-	"sync"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
 
@@ -74,11 +72,12 @@ func (a *Attempt) wait() (err error) {
 
 // change returns when something has changed. If the events show what exactly, it returns the new state.
 func (w *waiter) change(ctx context.Context) (snapshot, error) {
-	events, stop := w.watch(ctx)
-	defer stop()
+	watcher := w.watch(ctx)
+	defer watcher.Stop()
+	watcher.Expect(w.facts()...)
 	for {
 		select {
-		case resp := <-events:
+		case resp := <-watcher.Events():
 			if next, changed, err := w.handle(resp); changed || err != nil {
 				return next, err
 			}
@@ -90,42 +89,24 @@ func (w *waiter) change(ctx context.Context) (snapshot, error) {
 
 // watch watches every interval and key by itself. One watch around all of them would deliver other keys too,
 // which the user may have no permission to read.
-func (w *waiter) watch(ctx context.Context) (events <-chan v3.WatchResponse, stop func()) {
-	watchOne := func(ctx context.Context, q query) *watch.Watcher {
-		if q.end == "" {
-			return w.options.Watches.Watch(ctx, w.options.Patience, q.begin, 0)
-		}
-		return w.options.Watches.Watch(ctx, w.options.Patience, q.first(), 0, v3.WithRange(q.end))
+func (w *waiter) watch(ctx context.Context) *watch.Watcher {
+	q := w.watched[0]
+	watcher := w.options.Watches.Watch(ctx, w.options.Patience, q.first(), 0, q.extent()...)
+	for _, q := range w.watched[1:] {
+		watcher.Add(q.first(), 0, q.extent()...)
 	}
-	if len(w.watched) == 1 { // without a goroutine in between, which would delay every hand-over
-		one := watchOne(ctx, w.watched[0])
-		return one.Events(), one.Stop
+	return watcher
+}
+
+// facts returns the read set in the form in which the watches verify it.
+func (w *waiter) facts() (facts []watch.Fact) {
+	for _, s := range w.reads.spans {
+		facts = append(facts, watch.UnchangedRange(s.first(), s.end, s.kvs))
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	all := make(chan v3.WatchResponse)
-	var watches sync.WaitGroup
-	for _, q := range w.watched {
-		watches.Go(func() {
-			one := watchOne(ctx, q)
-			defer one.Stop()
-			for {
-				select {
-				case resp := <-one.Events():
-					select {
-					case all <- resp:
-					case <-ctx.Done():
-						return
-					}
-				case <-ctx.Done():
-					return
-				}
-			}
-		})
+	for key, kv := range w.reads.keys {
+		facts = append(facts, watch.Unchanged(key, kv))
 	}
-	return all, func() {
-		cancel()
-		watches.Wait()
-	}
+	return facts
 }
 
 // handle reports whether the response of a watch shows a change.
@@ -137,6 +118,9 @@ func (w *waiter) handle(resp v3.WatchResponse) (next snapshot, changed bool, err
 			return snapshot{}, false, nil
 		}
 		return w.apply(resp, last), true, nil
+	}
+	if watch.Contradicted(resp) {
+		return snapshot{}, true, nil
 	}
 	if !watch.Missed(resp, w.rev) {
 		return snapshot{}, false, nil
@@ -187,11 +171,11 @@ func (w *waiter) apply(resp v3.WatchResponse, last int64) snapshot {
 	for _, ev := range resp.Events {
 		switch {
 		case ev.Kv.ModRevision <= w.rev:
-		case ev.Type == mvccpb.Event_DELETE:
+		case ev.Type == v3.EventTypeDelete:
 			known.set(string(ev.Kv.Key), nil)
 		default:
 			known.set(string(ev.Kv.Key), ev.Kv)
 		}
 	}
-	return snapshot{watch.HeaderAt(resp.Header, last), known}
+	return snapshot{watch.HeaderOf(resp, last), known}
 }

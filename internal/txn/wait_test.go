@@ -45,7 +45,11 @@ func (s silentTxn) Then(...v3.Op) v3.Txn { return s }
 func (s silentTxn) Else(...v3.Op) v3.Txn { return s }
 
 func (s silentTxn) Commit() (*v3.TxnResponse, error) {
-	return &v3.TxnResponse{Header: &pb.ResponseHeader{Revision: s.rev()}, Succeeded: s.rev() == 7}, nil
+	read := &pb.RangeResponse{Count: 1, Kvs: []*mvccpb.KeyValue{{ModRevision: s.rev()}}}
+	return &v3.TxnResponse{
+		Header: &pb.ResponseHeader{Revision: s.rev()}, Succeeded: s.rev() == 7,
+		Responses: []*pb.ResponseOp{{Response: &pb.ResponseOp_ResponseRange{ResponseRange: read}}},
+	}, nil
 }
 
 // A silent member delays a transaction for no longer than the patience.

@@ -20,15 +20,16 @@ type Kept struct {
 }
 
 // Keep keeps w, whose user knows the state at rev. It stops a watch that is not created yet, because
-// client.Watch may still block for as long as no server answers.
+// its member may be unresponsive.
 func (k *Kept) Keep(w *Watcher, rev int64) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.closed || !w.created.Load() {
+	if k.closed || !w.created() {
 		w.Stop()
 		return
 	}
 	k.watch.Stop()
+	w.Expect()
 	k.watch, k.rev = w, rev
 	if k.expiry == nil {
 		k.expiry = time.AfterFunc(keptFor, k.drop)

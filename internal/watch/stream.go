@@ -1,11 +1,12 @@
 package watch
 
 import (
+	"cmp"
 	"context"
 	"fmt"
-	"math"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	v3 "go.etcd.io/etcd/client/v3"
@@ -14,60 +15,108 @@ import (
 	"example.com/etcd/concurrency/internal/retry"
 )
 
-// etcd's client creates the watches of a gRPC stream one after the other, a round trip each, and it stays on a
-// stream whose member has stopped responding while the connection is open. So many watches begin on several
-// streams here, and the watches of a dead stream move to another one.
-//
-// Each stream has a Watcher of its own, which is closed at the end. The client would leave the stream open if the
-// last watch ended while the server creates it. If the program has replaced client.Watcher, all streams use that
-// one, which tells them apart by their outgoing metadata (streamKeyFromCtx in client/v3's watch.go).
-
-// streamKey names the metadata with the number of the stream. Servers ignore it.
-const streamKey = "concurrency-watches"
+// The watches of a gRPC stream are created one after the other, a round trip each, so a burst of
+// them is spread over several streams. But a client with a password logs in for each new stream, so
+// streams are shared, and kept for a while after their last watch.
 
 const (
 	// maxStreams bounds the streams of a group, because each of them is probed.
 	maxStreams = 8
-	// maxPending is how many watches may wait to be created on each stream before another one is opened.
+	// maxPending is how many watches may wait to be created on each stream before another is opened.
 	maxPending = 4
-	// maxInterval bounds the time between two probes, so that a lost connection is noticed soon however
-	// patient the users are.
-	maxInterval = 5 * time.Second
+	// maxIdle is how long a stream without watches stays open, see [Watches.Retain].
+	maxIdle = time.Minute
 )
+
+// streamKey names the metadata with the number of the stream, by which etcd's client tells streams
+// apart. Servers ignore it.
+const streamKey = "concurrency-watches"
+
+// tracingKeys name metadata that only describes one request, and is left out of shared streams. All
+// other metadata may be credentials or routing, so watches that differ in it share no stream.
+var tracingKeys = []string{
+	"traceparent", "tracestate", "baggage", "grpc-trace-bin", "grpc-tags-bin", "uber-trace-id",
+	"b3", "x-b3-traceid", "x-b3-spanid", "x-b3-parentspanid", "x-b3-sampled", "x-b3-flags",
+	"x-amzn-trace-id", "x-cloud-trace-context", "x-request-id", "request-id", "x-correlation-id",
+}
 
 // group is what the watches on one stream have in common.
 type group struct {
-	metadata string // of the user's context
+	metadata string
 	patience time.Duration
 }
 
-// stream is a gRPC stream of watches. It ends with the last of them, or when its member does not answer.
-type stream struct {
-	all      *Watches
-	group    group
-	watcher  v3.Watcher
-	owned    bool               // the watcher has no other streams
-	number   string             // in the metadata
-	key      string             // of the first watch
-	ctx      context.Context    // ends with the stream
-	cancel   context.CancelFunc // ends the stream and all watches on it
-	done     chan struct{}      // closed when supervise has returned
-	opened   chan struct{}      // closed when the first watch is created
-	progress chan struct{}      // receives a value when a watch is created; has room for one
-
-	// Guarded by all.mu:
-	watches int
-	pending int // watches that wait to be created
-	created int // watches, so far
+// transport carries the watches of one stream.
+type transport interface {
+	// watch starts a watch. Another goroutine calls handle with one response at a time, possibly
+	// even after cancel. A response with Canceled set is the last. Neither watch nor cancel blocks.
+	watch(s spec, handle func(v3.WatchResponse)) (cancel func())
 }
 
-// join returns the stream on which a watch is to begin: the one with the fewest pending watches. The caller
-// calls leave at the end of the watch.
-func (ws *Watches) join(ctx context.Context, patience time.Duration, key string) *stream {
-	sent, _ := metadata.FromOutgoingContext(ctx)
-	g := group{fmt.Sprint(map[string][]string(sent)), patience} // a metadata.MD prints no values
+type subscriptions map[*subscription]struct{}
+
+// stream is a gRPC stream of watches.
+type stream struct {
+	all       *Watches
+	group     group
+	transport transport
+	number    string          // in the metadata
+	key       string          // of the first watch
+	ctx       context.Context // canceled when the stream ends
+	cancel    context.CancelFunc
+	opened    chan struct{} // closed when the first watch is created
+	progress  chan struct{} // signaled when a watch is created
+	urgent    chan struct{} // signaled when unverified grows
+
+	// Guarded by all.mu:
+	subs       subscriptions
+	unverified subscriptions // to be audited before the next round
+	pending    int           // watches that wait to be created
+	seen       int64         // the highest revision of a response
+	reusable   bool          // the gRPC stream outlives its last subscription
+	closing    bool          // it ends with its last subscription all the same
+	idle       *time.Timer   // ends it
+}
+
+// Retain keeps idle streams open for a minute instead of a moment, until release is called. release
+// calls [Watches.CloseIdle], and does nothing the second time.
+func (ws *Watches) Retain() (release func()) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
+	ws.retained++
+	return sync.OnceFunc(func() {
+		ws.mu.Lock()
+		ws.retained--
+		ws.mu.Unlock()
+		ws.CloseIdle()
+	})
+}
+
+// CloseIdle closes the streams without watches, for callers who promise to leave nothing running.
+// The other streams close with their last watch, unless they get a new one first.
+func (ws *Watches) CloseIdle() {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	for _, streams := range ws.streams {
+		for _, st := range slices.Clone(streams) {
+			st.closing = true
+			st.closeIfIdle()
+		}
+	}
+}
+
+// join adds s to the stream with the fewest pending watches. The caller holds the mutex, as for all
+// methods below but abort.
+func (ws *Watches) join(s *subscription) *stream {
+	// A member that has lost its quorum ends a stream that requires a leader.
+	md, _ := metadata.FromOutgoingContext(v3.WithRequireLeader(s.ctx))
+	for _, key := range tracingKeys {
+		delete(md, key)
+	}
+	g := group{patience: s.patience}
+	if len(md) > 1 {
+		g.metadata = fmt.Sprintf("%q", map[string][]string(md))
+	}
 	var best *stream
 	for _, st := range ws.streams[g] {
 		if best == nil || st.pending < best.pending {
@@ -75,29 +124,42 @@ func (ws *Watches) join(ctx context.Context, patience time.Duration, key string)
 		}
 	}
 	if best == nil || best.pending >= maxPending && len(ws.streams[g]) < maxStreams {
-		best = ws.open(ctx, g, key)
+		best = ws.open(s.spec, g, md)
 	}
-	best.watches++
+	best.subs[s] = struct{}{}
 	best.pending++
+	best.closing = false
 	return best
 }
 
-// open opens a stream. The caller holds the mutex.
-func (ws *Watches) open(ctx context.Context, g group, key string) *stream {
+func (ws *Watches) open(first spec, g group, md metadata.MD) *stream {
 	st := &stream{
-		all: ws, group: g, watcher: retry.NewWatcher(ws.client), number: ws.number(), key: key,
-		done: make(chan struct{}), opened: make(chan struct{}), progress: make(chan struct{}, 1),
+		all: ws, group: g, number: ws.number(), key: first.key,
+		subs: subscriptions{}, unverified: subscriptions{},
+		opened: make(chan struct{}), progress: make(chan struct{}, 1), urgent: make(chan struct{}, 1),
 	}
-	if st.owned = st.watcher != nil; !st.owned {
-		st.watcher = ws.client.Watcher
+	md.Set(streamKey, st.number)
+	st.ctx, st.cancel = retry.Join(
+		metadata.NewOutgoingContext(context.WithoutCancel(first.ctx), md),
+		cmp.Or(ws.client.Ctx(), context.Background())) // a client that was built by hand has none
+	st.idle = time.AfterFunc(maxIdle, func() {
+		ws.mu.Lock()
+		defer ws.mu.Unlock()
+		st.closeIfIdle()
+	})
+	if retry.NewWatcher(ws.client) != nil {
+		st.transport = newDirect(st.ctx, ws.client.ActiveConnection(), func() { st.abort(disconnected) })
+		st.reusable = true
+	} else {
+		st.transport = wrapped{ws.client.Watcher, md}
 	}
-	st.ctx, st.cancel = context.WithCancel(st.on(context.WithoutCancel(ctx)))
 	ws.streams[g] = append(ws.streams[g], st)
 	go st.supervise()
+	go st.audit()
 	return st
 }
 
-// number returns a number for a stream. The caller holds the mutex.
+// number returns a number for a stream.
 func (ws *Watches) number() string {
 	if n := len(ws.free); n > 0 {
 		number := ws.free[n-1]
@@ -108,53 +170,67 @@ func (ws *Watches) number() string {
 	return strconv.Itoa(ws.opened)
 }
 
-// on returns a context with which the client sends a watch over the stream.
-func (st *stream) on(ctx context.Context) context.Context {
-	return metadata.AppendToOutgoingContext(ctx, streamKey, st.number)
+// noteCreated notes that a pending watch was created.
+func (st *stream) noteCreated() {
+	st.pending--
+	signal(st.progress)
+	select {
+	case <-st.opened:
+	default:
+		close(st.opened)
+		st.anchor()
+	}
 }
 
-// settle notes that a watch is no longer pending: it was created, or has ended before.
-func (st *stream) settle(created bool) {
-	st.all.mu.Lock()
-	defer st.all.mu.Unlock()
-	st.pending--
-	if !created {
+// anchor makes the stream of a replaced Watcher reusable, by a watch without events. That is worth
+// it only if a new stream may cost a login. A client without a connection of its own does not show
+// whether it has a password.
+func (st *stream) anchor() {
+	c := st.all.client
+	mayLogIn := c.Username != "" || c.ActiveConnection() == nil && st.all.retained > 0
+	if st.reusable || !mayLogIn {
 		return
 	}
-	if st.created++; st.created == 1 {
-		close(st.opened)
+	st.reusable = true
+	cancel := st.transport.watch(spec{ctx: st.ctx, key: st.key, opts: noEvents}, func(v3.WatchResponse) {})
+	context.AfterFunc(st.ctx, cancel)
+}
+
+// leave removes s from the stream.
+func (st *stream) leave(s *subscription) {
+	delete(st.subs, s)
+	delete(st.unverified, s)
+	if !s.created {
+		st.pending--
 	}
-	select {
-	case st.progress <- struct{}{}:
+	switch {
+	case len(st.subs) > 0:
+	case st.closing || !st.reusable:
+		st.closeIfIdle()
+	// If metadata differs from request to request, there are many groups, and none is used again.
+	case st.all.retained > 0 && (st.group.metadata == "" || len(st.all.streams) <= maxStreams):
+		st.idle.Reset(maxIdle)
 	default:
+		st.idle.Reset(grace)
 	}
 }
 
-// leave notes the end of a watch. The last one ends the stream.
-func (st *stream) leave() {
-	st.all.mu.Lock()
-	st.watches--
-	last := st.watches == 0
-	if last && st.remove() {
-		// The replaced Watcher may have left the stream open. The next watch with that number closes it.
+func (st *stream) closeIfIdle() {
+	if len(st.subs) > 0 {
+		return
+	}
+	if st.retire() {
+		// etcd's client leaves a stream open if its last watch ends while it is being created. The
+		// next watch with that number closes it.
 		st.all.free = append(st.all.free, st.number)
 	}
-	st.all.mu.Unlock()
-	if last {
-		st.cancel()
-		<-st.done
-	}
+	st.idle.Stop()
+	st.cancel()
 }
 
-// retire keeps further watches off the stream. Those on it stay.
-func (st *stream) retire() {
-	st.all.mu.Lock()
-	defer st.all.mu.Unlock()
-	st.remove()
-}
-
-// remove is retire for callers that hold the mutex. It reports whether the stream was not retired before.
-func (st *stream) remove() bool {
+// retire keeps further watches off the stream. It returns false if the stream was retired before.
+func (st *stream) retire() bool {
+	st.closing = true
 	streams := st.all.streams[st.group]
 	i := slices.Index(streams, st)
 	switch {
@@ -168,109 +244,21 @@ func (st *stream) remove() bool {
 	return true
 }
 
-// supervise ends the stream when its member stops answering or does not keep up. Silence alone proves nothing,
-// because there may be no events. So the stream is probed from time to time, which costs the same for any number
-// of watches. It is found dead after two thirds of the patience at most, and the rest is left for a read by the
-// user that has to be sent twice.
-func (st *stream) supervise() {
-	defer close(st.done)
-	third := st.group.patience / 3
-	// The first answer may take longer, because a round trip of half a TTL is no reason to leave.
-	for alive := st.await(st.opened, 2*third); alive; alive = st.probe(third) {
-		retry.Sleep(st.ctx, retry.Spread(min(third, maxInterval)))
-	}
+// abort ends the stream. Its watches move to another one.
+func (st *stream) abort(why interruption) {
+	st.all.mu.Lock()
+	defer st.all.mu.Unlock()
 	st.retire()
-	st.cancel()
-	if st.owned {
-		// Close never returns if a server refuses a watch at this moment, because etcd's client forgets that watch
-		// and still waits for its goroutine (addSubstream in client/v3's watch.go).
-		go st.watcher.Close()
+	for s := range st.subs {
+		s.fail(why)
 	}
+	st.closeIfIdle()
 }
 
-// await waits for an answer, and reports whether it has come. It waits for no longer than the limit, counted
-// anew whenever a watch is created on the stream: the answer may come after those to many others. Meanwhile
-// it has gRPC try again to connect.
-func (st *stream) await(answer <-chan struct{}, limit time.Duration) bool {
-	timeout, redial := time.NewTimer(limit), time.NewTicker(retry.MaxPause)
-	defer timeout.Stop()
-	defer redial.Stop()
-	for {
-		select {
-		case <-answer:
-			return true
-		case <-st.progress:
-			timeout.Reset(limit)
-		case <-redial.C:
-			st.all.redial()
-		case <-timeout.C:
-			return false
-		case <-st.ctx.Done():
-			return false
-		}
+// signal wakes up the receiver of a channel that has room for one value.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
 	}
-}
-
-// probe reports whether the member creates watches and keeps up with the store. A member whose disk hangs still
-// answers, but has no more events.
-func (st *stream) probe(limit time.Duration) bool {
-	created, alive := st.create(limit)
-	if !alive {
-		return false
-	}
-	latest := st.readRevision(limit)
-	for n, begin := 0, time.Now(); created < latest; n++ {
-		if time.Since(begin) > limit {
-			return false
-		}
-		retry.Pause(st.ctx, n)
-		if created, alive = st.create(limit); !alive {
-			return false
-		}
-	}
-	return true
-}
-
-// readRevision returns the revision of the store, or 0 if there is no answer within the limit or the user may not
-// read the key.
-func (st *stream) readRevision(limit time.Duration) int64 {
-	ctx, cancel := context.WithTimeout(st.ctx, limit)
-	defer cancel()
-	resp, err := retry.Do(ctx, limit, nil, func(ctx context.Context) (*v3.GetResponse, error) {
-		return retry.KV(st.all.client).Get(ctx, st.key, v3.WithCountOnly())
-	})
-	if err != nil {
-		return 0
-	}
-	return resp.Header.Revision
-}
-
-// create creates a watch without events, and ends it. It returns the revision at which the member has created
-// it.
-func (st *stream) create(limit time.Duration) (rev int64, ok bool) {
-	if st.ctx.Err() != nil {
-		return 0, false // and etcd's client opens no stream for it
-	}
-	ctx, cancel := context.WithCancel(st.ctx)
-	done, answered := make(chan struct{}), make(chan struct{})
-	go func() {
-		defer close(done)
-		// The key is used once, because a gRPC proxy does not ask a member if it already watches the key.
-		key := st.key + "/" + st.number + "-" + strconv.FormatInt(time.Now().UnixNano(), 36)
-		opts := []v3.OpOption{v3.WithCreatedNotify(), v3.WithFilterPut(), v3.WithFilterDelete()}
-		select {
-		case resp, open := <-st.watcher.Watch(ctx, key, opts...):
-			if rev = resp.Header.GetRevision(); rev == 0 {
-				rev = math.MaxInt64 // a refusal is an answer, too
-			}
-			if open {
-				close(answered)
-			}
-		case <-ctx.Done():
-		}
-	}()
-	ok = st.await(answered, limit)
-	cancel()
-	<-done
-	return rev, ok
 }

@@ -159,6 +159,7 @@ func withClient(t *testing.T, test func(t *testing.T, c *client)) {
 			c.redials = append(c.redials, time.Now())
 		})
 		test(t, c)
+		pass(grace)
 		require.Empty(t, c.watches.streams)
 	})
 }

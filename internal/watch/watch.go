@@ -1,169 +1,125 @@
-// Package watch provides watches that last until their user stops them, whatever happens to members and
-// connections.
+// Package watch provides watches that last until their user stops them, whatever happens to members
+// and connections.
 //
-// A watch that may have missed events says so, and its user reads the keys again. The package relies on etcd
-// to deliver the events of a watch completely and in order while the watch lasts.
+// A watch that may have missed events says so, and its user reads the keys again. Three things
+// reveal missed events:
+//
+//   - the watch or its stream breaks;
+//   - a probe finds the member unresponsive, or the store older than before (probe.go);
+//   - an audit finds that the store contradicts what the user expects (audit.go).
 package watch
 
 import (
 	"context"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	v3 "go.etcd.io/etcd/client/v3"
-
-	"example.com/etcd/concurrency/internal/retry"
 )
 
-// Watches are those of one client.
+// Watches manages the watches of one client.
 type Watches struct {
-	client *v3.Client
-	redial func()
+	client    *v3.Client
+	redial    func()
+	auditTurn chan struct{} // full while no audit request may be sent
 
-	mu      sync.Mutex // guards the fields below, and two of each stream; never held across a call
-	streams map[group][]*stream
-	opened  int      // numbers of streams, so far
-	free    []string // those of them that can be used again
+	// mu guards the fields below, and the state of all streams, subscriptions and Watchers. It is
+	// never held while blocking.
+	mu       sync.Mutex
+	streams  map[group][]*stream // that accept new watches
+	opened   int                 // stream numbers handed out so far
+	free     []string            // stream numbers that can be used again
+	retained int                 // calls of Retain that were not released
 }
 
-// New returns the watches of a client, which has none yet. redial is called while no server answers, and is
-// to have gRPC try again to connect.
+// New returns the Watches of a client. redial is called while no server responds, and should make
+// gRPC try again to connect.
 func New(client *v3.Client, redial func()) *Watches {
-	return &Watches{client: client, redial: redial, streams: make(map[group][]*stream)}
+	return &Watches{
+		client: client, redial: redial,
+		auditTurn: make(chan struct{}, 1), streams: make(map[group][]*stream),
+	}
 }
 
-// Watcher is a watch that is created again after it has broken.
-//
-// It asks for a member with a leader. A member that has lost its quorum ends such a watch instead of keeping
-// silent.
+// Watcher delivers the responses of one or more watches, which are created again when they break.
 type Watcher struct {
-	Key       string
+	Key string // of the first watch
+
+	all       *Watches
+	ctx       context.Context
+	patience  time.Duration
 	responses chan v3.WatchResponse
-	cancel    context.CancelFunc
-	done      chan struct{}
-	created   atomic.Bool // and not broken since
-	others    []*Watcher  // of further keys, with the same channel
+	done      chan struct{} // closed by Stop
+
+	// Guarded by all.mu:
+	subs    []*subscription
+	backlog []v3.WatchResponse // responses that did not fit into the channel
+	detach  func() bool        // from ctx
 }
 
-// Watch starts a watch of the key for events of the revision from and later. If from is 0, the watch starts
-// with the present, and its first response says at which revision. See [Missed].
+// Watch starts a watch of the key for events of the revision from and later. If from is 0, the
+// watch starts with the present, and its first response says at which revision. See [Missed]. The
+// supported options are WithPrefix, WithRange, WithFilterPut and WithFragment.
 //
-// A response with Canceled set says that the watch has broken and may have missed events. From then on it
-// starts with the present.
+// A response with Canceled set says that the watch may have missed events, and that revisions may
+// have gone back. The watch then continues with the present.
 //
-// An event reaches the user within the patience, also when a member stops responding while its connection
-// stays open: either by itself, or because the response above has the user read the key again. The user has to
-// stop the watcher.
+// The user learns of a change within the patience, even if a member is unresponsive: by its event,
+// or by such a response. The user has to stop the Watcher.
 func (ws *Watches) Watch(
 	ctx context.Context, patience time.Duration, key string, from int64, opts ...v3.OpOption,
 ) *Watcher {
-	return ws.watchInto(ctx, make(chan v3.WatchResponse), patience, key, from, opts...)
+	w := &Watcher{
+		Key: key, all: ws, ctx: ctx, patience: patience,
+		responses: make(chan v3.WatchResponse, 2), done: make(chan struct{}),
+	}
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	w.add(key, from, opts)
+	w.detach = context.AfterFunc(ctx, w.Stop)
+	return w
 }
 
-// WatchAll starts a watch of each key, as Watch does. Their events come on one channel.
+// WatchAll starts a watch of each key, as Watch does. Their responses come on one channel.
 func (ws *Watches) WatchAll(
 	ctx context.Context, patience time.Duration, keys []string, from int64, opts ...v3.OpOption,
 ) *Watcher {
 	w := ws.Watch(ctx, patience, keys[0], from, opts...)
 	for _, key := range keys[1:] {
-		w.others = append(w.others, ws.watchInto(ctx, w.responses, patience, key, from, opts...))
+		w.Add(key, from, opts...)
 	}
 	return w
 }
 
-func (ws *Watches) watchInto(
-	ctx context.Context, responses chan v3.WatchResponse, patience time.Duration,
-	key string, from int64, opts ...v3.OpOption,
-) *Watcher {
-	ctx, cancel := context.WithCancel(v3.WithRequireLeader(ctx))
-	w := &Watcher{Key: key, responses: responses, cancel: cancel, done: make(chan struct{})}
-	go func() {
-		defer close(w.done)
-		for failures := 0; ; failures++ {
-			started := time.Now()
-			w.follow(ctx, ws.join(ctx, patience, key), from, opts)
-			if time.Since(started) > retry.MaxPause {
-				failures = 0 // the watch had worked
-			}
-			retry.Pause(ctx, failures)
-			if !w.deliver(ctx, v3.WatchResponse{Canceled: true}) {
-				return
-			}
-			from = 0
-		}
-	}()
-	return w
-}
-
-// follow delivers what one watch on the stream receives, until the watch or the stream ends.
-func (w *Watcher) follow(ctx context.Context, st *stream, from int64, opts []v3.OpOption) {
-	defer st.leave()
-	defer func() {
-		if !w.created.Swap(false) {
-			st.settle(false)
-		}
-	}()
-	ctx, cancel := context.WithCancel(st.on(ctx))
-	defer cancel()
-	defer context.AfterFunc(st.ctx, cancel)()
-	opts = append([]v3.OpOption{v3.WithRev(from), v3.WithCreatedNotify()}, opts...)
-	// client.Watch blocks until a server has answered.
-	for events := st.watcher.Watch(ctx, w.Key, opts...); ; {
-		select {
-		case resp, open := <-events:
-			switch {
-			case !open:
-				return
-			case resp.Err() != nil:
-				// The servers check a new watch against the token with which the stream was opened, and refuse
-				// it if that has expired. The watches on the stream are not affected.
-				if !w.created.Load() {
-					st.retire()
-				}
-				return
-			case resp.Created:
-				if !w.created.Swap(true) {
-					st.settle(true)
-				}
-				if from != 0 {
-					continue // nothing is missing, whatever the revision of the answer
-				}
-			}
-			if !w.deliver(ctx, resp) {
-				return
-			}
-		case <-ctx.Done():
-			// The client closes the channel only when its next attempt to reach a server ends.
-			return
-		}
+// Add starts another watch whose responses come on the same channel.
+func (w *Watcher) Add(key string, from int64, opts ...v3.OpOption) {
+	w.all.mu.Lock()
+	defer w.all.mu.Unlock()
+	if !w.stopped() {
+		w.add(key, from, opts)
 	}
 }
 
-// deliver blocks until the user has taken the response, and reports whether it has.
-func (w *Watcher) deliver(ctx context.Context, resp v3.WatchResponse) bool {
-	select {
-	case w.responses <- resp:
-		return true
-	case <-ctx.Done():
-		return false
+func (w *Watcher) add(key string, from int64, opts []v3.OpOption) {
+	s := &subscription{all: w.all, user: w, patience: w.patience, spec: spec{w.ctx, key, from, opts}}
+	w.subs = append(w.subs, s)
+	s.start()
+}
+
+// Expect replaces the facts on which the user's wait rests. If an audit finds one of them false,
+// the user gets a response for which [Contradicted] is true. Expect keeps the slice, and does
+// nothing if w is nil.
+func (w *Watcher) Expect(facts ...Fact) {
+	if w == nil {
+		return
 	}
+	w.all.mu.Lock()
+	defer w.all.mu.Unlock()
+	w.subs[0].facts = facts
 }
 
-// Missed reports whether a response without events calls for a read by a user who knows the state at rev.
-// The answer of a gRPC proxy that already watches the key has no revision.
-func Missed(resp v3.WatchResponse, rev int64) bool {
-	created := resp.Header.GetRevision()
-	return resp.Canceled || created == 0 || created > rev
-}
-
-// HeaderAt returns the header of an earlier revision. The header of a response may be newer than its events.
-func HeaderAt(h *pb.ResponseHeader, rev int64) *pb.ResponseHeader {
-	return &pb.ResponseHeader{ClusterId: h.ClusterId, MemberId: h.MemberId, Revision: rev, RaftTerm: h.RaftTerm}
-}
-
-// Events returns the channel of the responses. It is nil if the watcher is.
+// Events returns the channel of the responses. It is nil if w is.
 func (w *Watcher) Events() <-chan v3.WatchResponse {
 	if w == nil {
 		return nil
@@ -171,13 +127,107 @@ func (w *Watcher) Events() <-chan v3.WatchResponse {
 	return w.responses
 }
 
-// Stop ends the watch and waits for its goroutines. A nil watcher has none.
+// Stop ends the watches. It does not block, and does nothing if w is nil or stopped.
 func (w *Watcher) Stop() {
-	if w != nil {
-		w.cancel()
-		<-w.done
-		for _, other := range w.others {
-			other.Stop()
+	if w == nil {
+		return
+	}
+	w.all.mu.Lock()
+	defer w.all.mu.Unlock()
+	if w.stopped() {
+		return
+	}
+	w.detach()
+	close(w.done)
+	for _, s := range w.subs {
+		s.stop()
+	}
+}
+
+func (w *Watcher) stopped() bool { return w.subs[0].stopped }
+
+// created reports whether a server has created the first watch, and it has not broken since.
+func (w *Watcher) created() bool {
+	w.all.mu.Lock()
+	defer w.all.mu.Unlock()
+	return w.subs[0].created
+}
+
+// receive passes a response on without blocking, so that a slow user delays no other.
+func (w *Watcher) receive(resp v3.WatchResponse) {
+	if len(w.backlog) == 0 {
+		select {
+		case w.responses <- resp:
+			return
+		default:
+			go w.drain()
 		}
 	}
+	w.backlog = append(w.backlog, resp)
+}
+
+// drain delivers the backlog. A response stays in it until it is delivered, which keeps the order.
+func (w *Watcher) drain() {
+	w.all.mu.Lock()
+	for len(w.backlog) > 0 {
+		resp := w.backlog[0]
+		w.all.mu.Unlock()
+		select {
+		case w.responses <- resp:
+		case <-w.done:
+			return
+		}
+		w.all.mu.Lock()
+		w.backlog = w.backlog[1:]
+	}
+	w.backlog = nil
+	w.all.mu.Unlock()
+}
+
+func (w *Watcher) interrupted(why interruption) {
+	// During an outage the user is busy with one read, and needs no reminder for each failure.
+	if n := len(w.backlog); n > 1 && w.backlog[n-1].CancelReason == string(why) {
+		return
+	}
+	w.receive(v3.WatchResponse{Canceled: true, CancelReason: string(why)})
+}
+
+// contradict restarts the watches, which may be waiting for a revision of a replaced store, unless
+// an event that was in flight makes the user give up the fact.
+func (w *Watcher) contradict(f Fact) {
+	time.AfterFunc(eventDelay, func() {
+		w.all.mu.Lock()
+		defer w.all.mu.Unlock()
+		if w.stopped() || !w.subs[0].expects(f) {
+			return
+		}
+		w.subs[0].facts = nil
+		w.interrupted(contradicted)
+		for _, s := range w.subs {
+			s.restart()
+		}
+	})
+}
+
+// Missed reports whether a response without events calls for a read by a user who knows the state
+// at rev. The response of a gRPC proxy that already watches the key has no revision.
+func Missed(resp v3.WatchResponse, rev int64) bool {
+	created := resp.Header.GetRevision()
+	return resp.Canceled || created == 0 || created > rev
+}
+
+// Contradicted reports whether a response says that a fact given to [Watcher.Expect] is false. Such
+// a response has Canceled set.
+func Contradicted(resp v3.WatchResponse) bool { return resp.CancelReason == string(contradicted) }
+
+// HeaderAt returns a copy of the header with another revision.
+func HeaderAt(h *pb.ResponseHeader, rev int64) *pb.ResponseHeader {
+	return &pb.ResponseHeader{ClusterId: h.ClusterId, MemberId: h.MemberId, Revision: rev, RaftTerm: h.RaftTerm}
+}
+
+// HeaderOf is HeaderAt for a watch response, whose header may be newer than its events, and is a
+// pointer only since client/v3 3.7.
+func HeaderOf(resp v3.WatchResponse, rev int64) *pb.ResponseHeader {
+	h := resp.Header
+	return &pb.ResponseHeader{ClusterId: h.ClusterId, MemberId: h.MemberId, Revision: rev, RaftTerm: h.RaftTerm}
 }

@@ -1,0 +1,72 @@
+package watch
+
+import (
+	"context"
+	"time"
+
+	v3 "go.etcd.io/etcd/client/v3"
+)
+
+// OnDelete calls f(true) once when the key with the create revision created is gone. rev is a
+// revision at which the key existed, or 0 if none is known. Only the values of ctx count.
+//
+// It calls f(false) whenever a server refuses to watch or read the key, and keeps trying. The caller
+// can read the key to learn the reason.
+//
+// Like the function of [context.AfterFunc], f runs on a goroutine of its own, for which stop does
+// not wait. Until then OnDelete needs no goroutine, unless the program has replaced client.Watcher.
+func (ws *Watches) OnDelete(
+	ctx context.Context, patience time.Duration, key string, created, rev int64, f func(deleted bool),
+) (stop func()) {
+	d := &deletion{notify: f, createRev: created}
+	d.sub = subscription{
+		all: ws, user: d, patience: patience, facts: []Fact{Exists(key, created)},
+		spec: spec{ctx: ctx, key: key, opts: onlyDeletions},
+	}
+	if rev != 0 {
+		d.sub.from = rev + 1
+	}
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	d.sub.start()
+	return func() {
+		ws.mu.Lock()
+		defer ws.mu.Unlock()
+		d.sub.stop()
+	}
+}
+
+var onlyDeletions = []v3.OpOption{v3.WithFilterPut()}
+
+// deletion is the subscriber of OnDelete. It leaves gaps in its watch to the audit, so that a broken
+// stream does not cost a read for each key.
+type deletion struct {
+	sub       subscription
+	createRev int64
+	notify    func(deleted bool)
+}
+
+func (d *deletion) receive(resp v3.WatchResponse) {
+	if resp.Created {
+		d.sub.stream.auditSoon(&d.sub)
+	}
+	// A member that lags may report the deletion of an earlier key with the same name.
+	if n := len(resp.Events); n > 0 && resp.Events[n-1].Kv.ModRevision > d.createRev {
+		d.gone()
+	}
+}
+
+func (d *deletion) interrupted(why interruption) {
+	if why == refused {
+		go d.notify(false)
+		return
+	}
+	d.sub.stream.auditSoon(&d.sub) // the new stream may be unresponsive, too
+}
+
+func (d *deletion) contradict(Fact) { d.gone() }
+
+func (d *deletion) gone() {
+	d.sub.stop()
+	go d.notify(true)
+}

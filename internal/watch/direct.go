@@ -1,0 +1,179 @@
+package watch
+
+import (
+	"context"
+	"math"
+	"reflect"
+	"sync"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	v3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+)
+
+// direct is the transport that uses etcd's gRPC API on the client's connection. Unlike the client's
+// Watcher, it has no goroutine per watch, stays open without watches, and reports a lost connection
+// instead of resuming on what may be another store.
+//
+// It creates one watch at a time, because a response does not name its request, and a gRPC proxy
+// responds out of order.
+type direct struct {
+	wake chan struct{} // signaled when there may be something to send
+
+	mu       sync.Mutex // guards the fields below and those of the watches
+	waiting  []*directWatch
+	creating *directWatch
+	active   map[int64]*directWatch
+	obsolete []int64 // IDs of watches to cancel
+}
+
+type directWatch struct {
+	spec
+	handle   func(v3.WatchResponse)
+	id       int64
+	canceled bool
+}
+
+// newDirect opens a stream that lasts until ctx is canceled or it breaks, and then calls ended.
+func newDirect(ctx context.Context, conn *grpc.ClientConn, ended func()) *direct {
+	d := &direct{wake: make(chan struct{}, 1), active: make(map[int64]*directWatch)}
+	go func() {
+		defer ended()
+		// The client logs an error if the stream is canceled during the login.
+		streamCtx, cancel := WithGrace(ctx)
+		defer cancel()
+		stream, err := pb.NewWatchClient(conn).Watch(streamCtx,
+			grpc.WaitForReady(true), grpc.MaxCallRecvMsgSize(math.MaxInt32))
+		if err != nil {
+			return
+		}
+		go func() {
+			defer cancel()
+			d.send(ctx, stream)
+		}()
+		d.receive(stream)
+	}()
+	return d
+}
+
+func (d *direct) watch(s spec, handle func(v3.WatchResponse)) (cancel func()) {
+	w := &directWatch{spec: s, handle: handle}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.waiting = append(d.waiting, w)
+	signal(d.wake)
+	return func() {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		w.canceled = true
+		if d.active[w.id] == w {
+			d.drop(w.id)
+		}
+	}
+}
+
+// drop has the server cancel a watch. The caller holds the mutex.
+func (d *direct) drop(id int64) {
+	delete(d.active, id)
+	d.obsolete = append(d.obsolete, id)
+	signal(d.wake)
+}
+
+func (d *direct) send(ctx context.Context, stream pb.Watch_WatchClient) {
+	for {
+		select {
+		case <-d.wake:
+		case <-ctx.Done():
+			return
+		}
+		for _, req := range d.due() {
+			if stream.Send(req) != nil {
+				return
+			}
+		}
+	}
+}
+
+// due returns the requests that can be sent now.
+func (d *direct) due() (reqs []*pb.WatchRequest) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for d.creating == nil && len(d.waiting) > 0 {
+		w := d.waiting[0]
+		d.waiting[0] = nil
+		d.waiting = d.waiting[1:]
+		if !w.canceled {
+			d.creating = w
+			reqs = append(reqs, createRequest(w.spec))
+		}
+	}
+	for _, id := range d.obsolete {
+		cancel := &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: id}}
+		reqs = append(reqs, &pb.WatchRequest{RequestUnion: cancel})
+	}
+	d.obsolete = nil
+	return reqs
+}
+
+func (d *direct) receive(stream pb.Watch_WatchClient) {
+	for {
+		resp, err := stream.Recv()
+		if err != nil {
+			return
+		}
+		if w := d.route(resp); w != nil {
+			w.handle(clientResponse(resp))
+		}
+	}
+}
+
+// route returns the watch that a response is for, or nil.
+func (d *direct) route(resp *pb.WatchResponse) *directWatch {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !resp.Created || d.creating == nil {
+		return d.active[resp.WatchId]
+	}
+	w := d.creating
+	d.creating = nil
+	if len(d.waiting) > 0 {
+		signal(d.wake)
+	}
+	switch {
+	case resp.Canceled: // refused
+	case w.canceled:
+		d.drop(resp.WatchId)
+	default:
+		w.id = resp.WatchId
+		d.active[w.id] = w
+	}
+	return w
+}
+
+func createRequest(s spec) *pb.WatchRequest {
+	op := v3.OpGet(s.key, s.opts...)
+	req := &pb.WatchCreateRequest{Key: op.KeyBytes(), RangeEnd: op.RangeBytes(), StartRevision: s.from}
+	// Older clients have no accessor for the filter. It is set if setting it changes nothing.
+	filtered := op
+	v3.WithFilterPut()(&filtered)
+	if reflect.DeepEqual(op, filtered) {
+		req.Filters = []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT}
+	}
+	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: req}}
+}
+
+func clientResponse(resp *pb.WatchResponse) v3.WatchResponse {
+	out := v3.WatchResponse{Created: resp.Created, Canceled: resp.Canceled || resp.CompactRevision != 0}
+	for _, ev := range resp.Events {
+		out.Events = append(out.Events, (*v3.Event)(ev))
+	}
+	h := resp.Header
+	switch field := any(&out.Header).(type) {
+	case **pb.ResponseHeader:
+		*field = h
+	case *pb.ResponseHeader: // before client/v3 3.7
+		field.ClusterId, field.MemberId = h.GetClusterId(), h.GetMemberId()
+		field.Revision, field.RaftTerm = h.GetRevision(), h.GetRaftTerm()
+	}
+	return out
+}

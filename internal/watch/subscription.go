@@ -1,0 +1,154 @@
+package watch
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	v3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/retry"
+)
+
+// spec says what to watch.
+type spec struct {
+	ctx  context.Context // only its values count
+	key  string
+	from int64 // 0: the present
+	opts []v3.OpOption
+}
+
+// interruption is the reason why events may have been missed.
+type interruption string
+
+const (
+	broken       interruption = "the watch broke"
+	disconnected interruption = "the connection was lost"
+	refused      interruption = "the server refused a request"
+	contradicted interruption = "the store contradicts a fact"
+)
+
+// subscriber is the user of a subscription. Its methods are called with Watches.mu held.
+type subscriber interface {
+	receive(v3.WatchResponse)
+	interrupted(interruption)
+	contradict(Fact)
+}
+
+// subscription is a watch that moves to another stream when it breaks. It has no goroutine.
+// Watches.mu guards its fields, and callers of its methods hold it.
+type subscription struct {
+	spec
+	all      *Watches
+	user     subscriber
+	patience time.Duration
+	facts    []Fact
+
+	stream   *stream // nil between two attempts
+	cancel   func()  // ends the attempt
+	attempt  int     // increases at the end of each, so that late responses are ignored
+	began    time.Time
+	failures int // in a row
+	created  bool
+	untold   bool // the user has yet to learn of a lost connection
+	stopped  bool
+}
+
+// start begins an attempt.
+func (s *subscription) start() {
+	s.stream, s.began = s.all.join(s), time.Now()
+	s.send()
+}
+
+// send asks for the watch on the subscription's stream.
+func (s *subscription) send() {
+	attempt := s.attempt
+	s.cancel = s.stream.transport.watch(s.spec, func(resp v3.WatchResponse) {
+		s.all.mu.Lock()
+		defer s.all.mu.Unlock()
+		if s.attempt == attempt {
+			s.handle(resp)
+		}
+	})
+}
+
+func (s *subscription) handle(resp v3.WatchResponse) {
+	st := s.stream
+	st.seen = max(st.seen, resp.Header.GetRevision())
+	switch {
+	case resp.Canceled && !s.created:
+		// A server checks a new watch against the token with which the stream was opened, which may
+		// have expired. The other watches on the stream are not affected.
+		st.retire()
+		s.fail(refused)
+	case resp.Canceled:
+		s.fail(broken)
+	case resp.Created:
+		if !s.created {
+			s.created = true
+			st.noteCreated()
+		}
+		if s.untold {
+			s.untold = false
+			s.user.interrupted(disconnected)
+		}
+		if s.from == 0 { // otherwise nothing is missing, whatever the revision of the response
+			s.user.receive(resp)
+		}
+	default:
+		s.user.receive(resp)
+	}
+}
+
+// fail ends the attempt, and begins the next one after a pause.
+func (s *subscription) fail(why interruption) {
+	s.leave()
+	if time.Since(s.began) > retry.MaxPause {
+		s.failures = 0 // the watch had worked
+	}
+	time.AfterFunc(retry.Backoff(s.failures), func() {
+		s.all.mu.Lock()
+		defer s.all.mu.Unlock()
+		if s.stopped {
+			return
+		}
+		s.from = 0
+		s.start()
+		// After a lost connection, the user's read waits for the next attempt to succeed or fail.
+		// An earlier read would have to be repeated once the watch exists.
+		s.untold = why == disconnected && !s.untold
+		if !s.untold {
+			s.user.interrupted(why)
+		}
+	})
+	s.failures++
+}
+
+// restart replaces the watch with one that begins with the present, on the same stream.
+func (s *subscription) restart() {
+	if !s.created {
+		return
+	}
+	defer s.cancel()
+	s.attempt++
+	s.stream.pending++
+	s.from, s.created = 0, false
+	s.send()
+}
+
+func (s *subscription) leave() {
+	if s.stream == nil {
+		return
+	}
+	s.cancel()
+	s.stream.leave(s)
+	s.attempt++
+	s.stream, s.created = nil, false
+}
+
+func (s *subscription) stop() {
+	s.stopped = true
+	s.leave()
+}
+
+func (s *subscription) expects(f Fact) bool { return slices.Contains(s.facts, f) }
