@@ -391,7 +391,7 @@ func (d *DoubleBarrier) read(ctx context.Context, apply func(STM) error, opts ..
 // so the operation must make one of the comparisons false.
 func (d *DoubleBarrier) writeIf(ctx context.Context, cmps []v3.Cmp, op v3.Op) (written bool, err error) {
 	l := d.queue.lease()
-	resp, err := ask(ctx, l, func(ctx context.Context) (*v3.TxnResponse, error) {
+	resp, err := request(ctx, l, func(ctx context.Context) (*v3.TxnResponse, error) {
 		return l.client.Txn(ctx).If(cmps...).Then(op).Commit()
 	})
 	return err == nil && resp.Succeeded, err

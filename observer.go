@@ -1,6 +1,8 @@
 package concurrency
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"iter"
 	"slices"
@@ -15,13 +17,16 @@ import (
 	"example.com/etcd/concurrency/internal/watch"
 )
 
-// Observe returns a channel of the leaders and their values. It begins with the present leader and
+// Observe returns a channel of the leaders and their values. It begins with the current leader and
 // continues in the order of revisions. Each response has one KeyValue, which was the leader's at the
-// revision of the header. A slow reader misses intermediate states, but never the latest one. The
-// channel does not report that there is no leader; [Election.Leaders] does.
+// revision in the header. The channel does not report that there is no leader; [Election.Leaders] does.
 //
-// Transient errors are retried. The channel is closed when ctx ends, when the client is closed, or when
-// a permanent error, such as a missing permission, prevents reading the election.
+// A slow reader skips intermediate values. It still receives the latest one, and the last value that
+// each of up to 16 former leaders proclaimed. After a lost connection, Observe may continue with the
+// current leader and skip what happened in between.
+//
+// Transient errors are retried. The channel is closed when ctx is done, when the client is closed, or
+// when a permanent error, such as a missing permission, prevents reading the election.
 func (e *Election) Observe(ctx context.Context) <-chan *v3.GetResponse {
 	checkContext(ctx)
 	o := e.observer()
@@ -117,12 +122,13 @@ type observer struct {
 	vacancies bool          // also report that there is no leader
 	trace     *tracing      // of the session; nil without a session
 
-	rev        int64           // up to which the candidates are known
-	candidates []candidate     // the oldest ones, in order
-	complete   bool            // candidates has all of them
-	prefetched ticket          // the candidate whose value was requested last
-	pending    *v3.GetResponse // the latest state, if it has not been reported; otherwise nil
-	reported   *v3.GetResponse // the last state that was reported
+	state      *clientState
+	rev        int64             // up to which the candidates are known
+	candidates []candidate       // the oldest ones, in order
+	complete   bool              // candidates has all of them
+	prefetched ticket            // the candidate whose value was requested last
+	pending    []*v3.GetResponse // states to report, the oldest first
+	reported   *Leader           // see stateIn; nil before the first report
 }
 
 // candidate is a candidate's key, of which the value may not have been read yet.
@@ -173,6 +179,8 @@ func (o observer) leaders(ctx context.Context) iter.Seq2[Leader, error] {
 // observe sends the leaders to out until ctx ends, the client is closed or a read returns a permanent
 // error. It returns that error.
 func (o *observer) observe(ctx context.Context, out chan<- *v3.GetResponse) error {
+	o.state = stateOf(o.client)
+	defer o.state.watches.CloseIdle()
 	var prefetching sync.WaitGroup
 	defer prefetching.Wait()
 	bound, cancel := retry.UntilClosed(ctx, o.client)
@@ -180,9 +188,14 @@ func (o *observer) observe(ctx context.Context, out chan<- *v3.GetResponse) erro
 	if err := o.read(bound); err != nil {
 		return err
 	}
-	// The watch begins after the read. Its first response says at which revision, see [watch.Missed]. One
-	// response may have the events of many candidates, so the server has to split it.
-	w := stateOf(o.client).watches.Watch(bound, o.patience, o.prefix, 0, v3.WithPrefix(), v3.WithFragment())
+	// Observe must not miss a last value between the read and the watch. Leaders begins with the
+	// present, because a server delivers past events only every 100 ms.
+	from := o.rev + 1
+	if o.vacancies {
+		from = 0
+	}
+	// One response may have the values of many candidates, so the server has to split it.
+	w := o.state.watches.Watch(bound, o.patience, o.prefix, from, v3.WithPrefix(), v3.WithFragment())
 	defer w.Stop()
 	values := make(chan *mvccpb.KeyValue)
 	for {
@@ -191,13 +204,16 @@ func (o *observer) observe(ctx context.Context, out chan<- *v3.GetResponse) erro
 			prefetching.Go(func() { o.prefetch(bound, next.key, values) })
 		}
 		var send chan<- *v3.GetResponse // nil, and so never ready, if nothing is pending
-		if o.pending != nil {
-			send = out
+		var first *v3.GetResponse
+		var state Leader // copied now, because the receiver owns the response
+		if len(o.pending) > 0 {
+			send, first, state = out, o.pending[0], stateIn(o.pending[0])
 		}
+		w.Expect(o.facts()...)
 		stale := false
 		select {
-		case send <- o.pending:
-			o.reported, o.pending = o.pending, nil
+		case send <- first:
+			o.reported, o.pending = &state, slices.Delete(o.pending, 0, 1)
 		case resp := <-w.Events():
 			stale = o.apply(resp)
 		case kv := <-values:
@@ -213,11 +229,28 @@ func (o *observer) observe(ctx context.Context, out chan<- *v3.GetResponse) erro
 	}
 }
 
+// facts returns what must be true of the store if the observer has missed no change of the leader.
+func (o *observer) facts() []watch.Fact {
+	if len(o.candidates) == 0 {
+		return []watch.Fact{watch.Oldest(o.prefix, 0)}
+	}
+	kv := o.candidates[0].KeyValue
+	return []watch.Fact{watch.Oldest(o.prefix, kv.CreateRevision), watch.Unchanged(string(kv.Key), kv)}
+}
+
+// observerRead sends a read until it gets a response. Cancellation is the normal end of an
+// observer, so a read in flight gets a moment to finish without a warning from the client.
+func observerRead[R any](ctx context.Context, o *observer, send func(context.Context) (R, error)) (R, error) {
+	lenient, cancel := watch.WithGrace(ctx)
+	defer cancel()
+	resp, err := retry.Call(lenient, o.state.caller(o.patience, o.trace), send)
+	return resp, cmp.Or(ctx.Err(), err)
+}
+
 // read reads the oldest candidates and the leader's value, at one revision. It reads one key more than
 // it keeps, which shows whether there are more.
 func (o *observer) read(ctx context.Context) error {
-	onRetry := stateOf(o.client).onRetry(ctx, o.trace)
-	resp, err := retry.Do(ctx, o.patience, onRetry, func(ctx context.Context) (*v3.TxnResponse, error) {
+	resp, err := observerRead(ctx, o, func(ctx context.Context) (*v3.TxnResponse, error) {
 		return o.client.Txn(ctx).Then(
 			v3.OpGet(o.prefix, v3.WithFirstCreate()...),
 			v3.OpGet(o.prefix, v3.WithPrefix(), v3.WithKeysOnly(),
@@ -262,9 +295,8 @@ func (o *observer) toPrefetch() ticket {
 // prefetch reads a candidate's key and value. Errors don't matter, because the value is read again if it
 // is missing when the candidate leads.
 func (o *observer) prefetch(ctx context.Context, key string, values chan<- *mvccpb.KeyValue) {
-	onRetry := stateOf(o.client).onRetry(ctx, o.trace)
-	resp, err := retry.Do(ctx, o.patience, onRetry, func(ctx context.Context) (*v3.GetResponse, error) {
-		return retry.KV(o.client).Get(ctx, key)
+	resp, err := observerRead(ctx, o, func(ctx context.Context) (*v3.GetResponse, error) {
+		return o.state.conn.KV().Get(ctx, key)
 	})
 	if err != nil || len(resp.Kvs) == 0 {
 		return
@@ -288,25 +320,51 @@ func (o *observer) index(kv *mvccpb.KeyValue) int {
 	return slices.IndexFunc(o.candidates, func(c candidate) bool { return string(c.Key) == string(kv.Key) })
 }
 
-// update sets the revision up to which the candidates are known, and makes the present leader the next
-// to be reported, unless it was reported last. It replaces a state that is still pending.
+// maxFarewells is how many last values of former leaders are kept for a slow reader of Observe.
+const maxFarewells = 16
+
+// update sets the revision up to which the candidates are known, and queues the present state for
+// the reader. It replaces a state that is still pending, unless that is a farewell.
 func (o *observer) update(header *pb.ResponseHeader) {
-	// The same value may have been proclaimed again, so the mod revision distinguishes states.
-	state := func(r *v3.GetResponse) ticket {
-		if len(r.Kvs) == 0 {
-			return ticket{}
-		}
-		return ticket{string(r.Kvs[0].Key), r.Kvs[0].ModRevision}
-	}
 	o.rev = header.Revision
 	now := &v3.GetResponse{Header: header}
 	if len(o.candidates) > 0 {
-		now.Kvs, now.Count = []*mvccpb.KeyValue{o.candidates[0].KeyValue}, 1
+		now.Kvs, now.Count = []*mvccpb.KeyValue{cloneEntry(o.candidates[0].KeyValue)}, 1
+	} else if !o.vacancies {
+		return
 	}
-	switch o.pending = nil; {
-	case now.Count == 0 && !o.vacancies:
-	case o.reported == nil || state(o.reported) != state(now):
-		o.pending = now
+	if n := len(o.pending); n > 0 && !o.isFarewell(o.pending[n-1], now) {
+		o.pending = o.pending[:n-1]
+	}
+	if len(o.pending) > maxFarewells {
+		o.pending = slices.Delete(o.pending, 0, 1)
+	}
+	if len(o.pending) > 0 || o.reported == nil || *o.reported != stateIn(now) {
+		o.pending = append(o.pending, now)
+	}
+}
+
+// isFarewell reports whether Observe has to deliver a state although a newer one is known: it is
+// the last value that a former leader has proclaimed.
+func (o *observer) isFarewell(earlier, now *v3.GetResponse) bool {
+	return !o.vacancies && earlier.Kvs[0].Version > 1 && ticketOf(earlier.Kvs[0]) != ticketOf(now.Kvs[0])
+}
+
+// stateIn identifies the state in a response. Its Revision is the mod revision, because the same
+// value may be proclaimed again.
+func stateIn(resp *v3.GetResponse) Leader {
+	state := leaderIn(resp)
+	if !state.Vacant() {
+		state.Revision = resp.Kvs[0].ModRevision
+	}
+	return state
+}
+
+// cloneEntry returns a copy that the reader may change.
+func cloneEntry(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
+	return &mvccpb.KeyValue{
+		Key: bytes.Clone(kv.Key), Value: bytes.Clone(kv.Value), Lease: kv.Lease,
+		CreateRevision: kv.CreateRevision, ModRevision: kv.ModRevision, Version: kv.Version,
 	}
 }
 
@@ -315,32 +373,36 @@ func (o *observer) apply(resp v3.WatchResponse) (stale bool) {
 	if resp.Canceled || resp.Created {
 		return watch.Missed(resp, o.rev)
 	}
-	last := o.rev
-	for _, ev := range resp.Events {
+	for i, ev := range resp.Events {
 		if ev.Kv.ModRevision <= o.rev { // included in the last read
 			continue
 		}
-		last = ev.Kv.ModRevision
-		i := o.index(ev.Kv)
-		switch {
-		case i >= 0 && ev.Type == v3.EventTypeDelete:
-			o.candidates = slices.Delete(o.candidates, i, i+1)
-		case i >= 0:
-			o.candidates[i] = candidate{ev.Kv, true}
-		// A new candidate is the last one. If some are unknown, its position is, too.
-		case ev.IsCreate() && o.complete:
-			o.candidates = append(o.candidates, candidate{ev.Kv, true})
-			o.truncate()
+		o.applyEvent(ev)
+		lastOfRevision := i == len(resp.Events)-1 || resp.Events[i+1].Kv.ModRevision > ev.Kv.ModRevision
+		if lastOfRevision && o.knowsLeader() {
+			o.update(watch.HeaderOf(resp, ev.Kv.ModRevision))
 		}
 	}
-	switch {
-	case len(o.candidates) == 0 && !o.complete, len(o.candidates) > 0 && !o.candidates[0].hasValue:
-		o.pending = nil
-		return true
-	case last > o.rev:
-		// The header may be newer than the last event. States between two events of one response are
-		// skipped, as for a slow reader.
-		o.update(watch.HeaderOf(resp, last))
+	return !o.knowsLeader()
+}
+
+func (o *observer) applyEvent(ev *v3.Event) {
+	switch i := o.index(ev.Kv); {
+	case i >= 0 && ev.Type == v3.EventTypeDelete:
+		o.candidates = slices.Delete(o.candidates, i, i+1)
+	case i >= 0:
+		o.candidates[i] = candidate{ev.Kv, true}
+	// A new candidate is the last one. If some are unknown, its position is, too.
+	case ev.IsCreate() && o.complete:
+		o.candidates = append(o.candidates, candidate{ev.Kv, true})
+		o.truncate()
 	}
-	return false
+}
+
+// knowsLeader reports whether the leader and its value are known, or that there is no leader.
+func (o *observer) knowsLeader() bool {
+	if len(o.candidates) == 0 {
+		return o.complete
+	}
+	return o.candidates[0].hasValue
 }

@@ -154,7 +154,9 @@ func NewSTM(c *v3.Client, apply func(STM) error, so ...STMOption) (*v3.TxnRespon
 	defer trace.wait()
 	o.txn.OnAttempt = trace.onAttempt(o.txn.Ctx)
 	state := stateOf(c)
-	o.txn.OnRetry, o.txn.Watches, o.txn.Contention = state.onRetry(o.txn.Ctx, trace), state.watches, &state.contention
+	state.conn.Connect() // a commit without reads would wait for gRPC's next attempt
+	o.txn.OnRetry = trace.repeated
+	o.txn.Conn, o.txn.Watches, o.txn.Contention = state.conn, state.watches, &state.contention
 	return txn.Run(c, func(a *txn.Attempt) error { return apply(attempt{a}) }, o.txn)
 }
 

@@ -25,6 +25,7 @@ type Attempt struct {
 	retryState
 
 	reads   cache
+	ahead   cache             // read ahead of RangeN; like known, but not shared with other transactions
 	queries map[string]query  // the intervals that the function has asked for, by their begin
 	writes  []*write          // in the order in which their keys were first written
 	written map[string]*write // the writes of single keys

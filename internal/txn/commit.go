@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -83,7 +82,7 @@ func (a *Attempt) send(c compiled) (*v3.TxnResponse, error) {
 		})
 	}
 	resp, err := a.client.Txn(a.options.Ctx).If(c.cmps...).Then(c.then...).Else(c.els...).Commit()
-	if err == nil || retry.Answered(err) || unsent(err) || errors.Is(err, rpctypes.ErrNoSpace) && a.nothingWritten() {
+	if err == nil || retry.Answered(err) || errors.Is(err, rpctypes.ErrNoSpace) && a.nothingWritten() {
 		return resp, err
 	}
 	cause := a.ended()
@@ -94,13 +93,6 @@ func (a *Attempt) send(c compiled) (*v3.TxnResponse, error) {
 		return nil, fmt.Errorf("%w: %w", ErrCommitUnknown, err)
 	}
 	return nil, fmt.Errorf("%w: %w: %w", ErrCommitUnknown, cause, err)
-}
-
-// unsent reports whether the client has refused to send a call because it is too large. A server that can't
-// send its answer has the same code, and the same words after "grpc: ".
-func unsent(err error) bool {
-	s := status.Convert(err)
-	return s.Code() == codes.ResourceExhausted && strings.HasPrefix(s.Message(), "trying to send message larger than max")
 }
 
 // nothingWritten reports whether it is certain that a commit that has failed with rpctypes.ErrNoSpace was

@@ -2,6 +2,7 @@ package txn
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -24,7 +25,7 @@ func (a *Attempt) prefetch() {
 			queries = append(queries, query{Interval: iv})
 		}
 	}
-	a.load(queries, 0)
+	a.load(&a.reads, queries, 0)
 	for _, iv := range a.options.PrefetchRanges {
 		rev := int64(0)
 		if s := a.reads.spanAt(iv.begin); s != nil {
@@ -84,14 +85,31 @@ func (a *Attempt) piece(rest Interval, n int, rev *int64) span {
 	if i := a.reads.nextSpan(rest.begin); i < len(a.reads.spans) {
 		gap.end = minEnd(gap.end, a.reads.spans[i].begin)
 	}
-	if s := a.known.spanAt(rest.begin); s != nil {
+	if s := a.fromSnapshot(gap, n); s != nil {
 		a.reads.insert(s.cut(gap).head(n)) // no more than needed, because the commit checks it
 		return a.reads.spanAt(rest.begin).cut(gap)
 	}
-	a.load([]query{{gap, n}}, *rev)
+	a.load(&a.reads, []query{{gap, n}}, *rev)
 	s := a.reads.spanAt(rest.begin)
 	*rev = s.rev
 	return s.cut(gap)
+}
+
+// fromSnapshot returns a span of the snapshot that contains the beginning of gap, or nil.
+//
+// If the function pages through a range, fromSnapshot reads ahead by as many keys as were read so
+// far. A server counts all keys of the range for each request, so small pages take quadratic time.
+func (a *Attempt) fromSnapshot(gap Interval, n int) *span {
+	if s := cmp.Or(a.known.spanAt(gap.begin), a.ahead.spanAt(gap.begin)); s != nil {
+		return s
+	}
+	i := a.reads.nextSpan(gap.begin) - 1
+	if n == 0 || !a.options.Level.Snapshot || i < 0 || a.reads.spans[i].end != gap.begin {
+		return nil
+	}
+	a.ahead = cache{}
+	a.load(&a.ahead, []query{{gap, max(n, len(a.reads.spans[i].kvs))}}, 0)
+	return a.ahead.spanAt(gap.begin)
 }
 
 // overlay lays the attempt's writes over the keys found in an interval, and returns the first n, or all if n

@@ -31,7 +31,7 @@ const defaultPage = 4096
 // fetch adds the keys to the read set and returns the entry of the first one. It calls the servers only for
 // keys that the snapshot does not have.
 func (a *Attempt) fetch(keys ...string) *mvccpb.KeyValue {
-	a.load(a.missing(keys), 0)
+	a.load(&a.reads, a.missing(keys), 0)
 	kv, _ := a.reads.get(keys[0])
 	return kv
 }
@@ -51,9 +51,9 @@ func (a *Attempt) missing(keys []string) (queries []query) {
 	return queries
 }
 
-// load reads into the read set, with as few calls as the limits allow. It reads at the revision of the
+// load reads into a cache, with as few calls as the limits allow. It reads at the revision of the
 // snapshot or, at isolation levels without one, at rev, where 0 is the latest revision.
-func (a *Attempt) load(queries []query, rev int64) {
+func (a *Attempt) load(into *cache, queries []query, rev int64) {
 	for len(queries) > 0 {
 		batch := queries[:min(a.batch, len(queries))]
 		if a.options.Level.Snapshot {
@@ -69,7 +69,7 @@ func (a *Attempt) load(queries []query, rev int64) {
 			continue
 		}
 		for i, q := range batch {
-			a.reads.add(q, cmp.Or(rev, header.Revision), answers[i])
+			into.add(q, cmp.Or(rev, header.Revision), answers[i])
 		}
 		// The response of a transaction that only reads has this header. Without a snapshot it must be the
 		// newest one, and a read at an earlier revision may have reached a member that lags behind.
@@ -158,12 +158,12 @@ const (
 	// seconds. Without an abort context it would otherwise block for as long as the servers are down.
 	maxFailures = 30
 	unlimited   = math.MaxInt64
-	// maxPatience bounds for how long a member that stops responding delays a read, see [retry.Do]. A
+	// maxPatience bounds for how long a member that stops responding delays a read, see [retry.Call]. A
 	// transaction without a session may wait for changes for much longer.
 	maxPatience = 10 * time.Second
 )
 
-// ask makes a call that writes nothing until it is answered, see [retry.Do]. It returns the error of the
+// ask makes a call that writes nothing until it is answered, see [retry.Call]. It returns the error of the
 // abort context or of the client if either has ended, and the last error after so many transient ones.
 func ask[R any](
 	a *Attempt, failures int64, call func(context.Context, v3.KV) (R, error),
@@ -174,11 +174,14 @@ func ask[R any](
 	}
 	ctx, cancel := a.untilEnded()
 	defer cancel()
-	kv, failed := retry.KV(a.client), atomic.Int64{}
-	got, err := retry.Do(ctx, min(a.options.Patience, maxPatience), a.options.OnRetry,
+	kv, failed := a.options.Conn.KV(), atomic.Int64{}
+	caller := &retry.Caller{
+		Client: a.options.Conn, Patience: min(a.options.Patience, maxPatience), OnRetry: a.options.OnRetry,
+	}
+	got, err := retry.Call(ctx, caller,
 		func(ctx context.Context) (answer, error) {
 			resp, err := call(ctx, kv)
-			if err != nil && failed.Add(1) < failures {
+			if err != nil && (ctx.Err() != nil || failed.Add(1) < failures) {
 				return answer{}, err // which is repeated if it is transient
 			}
 			return answer{resp, err}, nil
@@ -194,5 +197,5 @@ func ask[R any](
 
 // untilEnded returns a context that ends with the abort context and with the client.
 func (a *Attempt) untilEnded() (context.Context, context.CancelFunc) {
-	return retry.Join(a.options.Ctx, cmp.Or(a.client.Ctx(), context.Background()))
+	return retry.Join(a.options.Ctx, a.options.Conn.Ctx())
 }

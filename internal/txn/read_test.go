@@ -11,6 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/retry"
 )
 
 // silent is a KV behind which a member has stopped responding: only every third call is answered.
@@ -32,7 +34,7 @@ func run(t *testing.T, kv v3.KV, patience time.Duration, apply func(*Attempt) er
 	client := v3.NewCtxClient(t.Context())
 	client.KV = kv
 	_, err := Run(client, apply, Options{
-		Level: Serializable, Ctx: t.Context(), Patience: patience, Contention: &Contention{},
+		Level: Serializable, Ctx: t.Context(), Patience: patience, Conn: retry.NewClient(client), Contention: &Contention{},
 	})
 	return err
 }

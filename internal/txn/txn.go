@@ -20,6 +20,7 @@ import (
 
 	v3 "go.etcd.io/etcd/client/v3"
 
+	"example.com/etcd/concurrency/internal/retry"
 	"example.com/etcd/concurrency/internal/watch"
 )
 
@@ -60,9 +61,10 @@ type Options struct {
 	MaxConflicts   int           // 0: any number
 	Patience       time.Duration // for how long a blocked transaction may miss a change
 
-	OnAttempt func(Report) // called after every attempt; may be nil
-	OnRetry   func(error)  // called when a call is sent again; may be nil
+	OnAttempt func(Report)                 // called after every attempt; may be nil
+	OnRetry   func(context.Context, error) // called when a request is sent again; may be nil
 
+	Conn       *retry.Client
 	Watches    *watch.Watches
 	Contention *Contention // of the client's transactions
 }

@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/retry"
 	"example.com/etcd/concurrency/internal/watch"
 )
 
@@ -68,8 +69,8 @@ func TestSilenceEndsABlockedTransactionsWatch(t *testing.T) {
 			}
 			return nil
 		}, Options{
-			Level: Serializable, Ctx: ctx, Patience: time.Minute, OnRetry: func(error) {},
-			Watches: watch.New(c, func() {}), Contention: &Contention{},
+			Level: Serializable, Ctx: ctx, Patience: time.Minute,
+			Watches: watch.NewWatches(c, retry.NewClient(c)), Conn: retry.NewClient(c), Contention: &Contention{},
 		})
 		require.NoError(t, err)
 		require.Equal(t, 2, attempts)
@@ -136,7 +137,7 @@ func TestRetryAfterAnOlderBackupWasRestored(t *testing.T) {
 				a.Retry()
 			}
 			return nil
-		}, Options{Level: Serializable, Ctx: ctx, Patience: time.Second, Watches: watch.New(c, func() {}), Contention: &Contention{}})
+		}, Options{Level: Serializable, Ctx: ctx, Patience: time.Second, Watches: watch.NewWatches(c, retry.NewClient(c)), Conn: retry.NewClient(c), Contention: &Contention{}})
 		return err
 	})
 	cluster.WaitWatchers(t, 1)
@@ -159,7 +160,7 @@ func TestASnapshotThatTheStoreDoesNotHaveAnyMore(t *testing.T) {
 		require.Equal(t, attempts == 1, a.Get("a") == "old")
 		a.Get("b")
 		return nil
-	}, Options{Level: Serializable, Ctx: t.Context(), Patience: time.Second, Contention: &Contention{}})
+	}, Options{Level: Serializable, Ctx: t.Context(), Patience: time.Second, Conn: retry.NewClient(c), Contention: &Contention{}})
 	require.NoError(t, err)
 	require.Equal(t, 2, attempts)
 }

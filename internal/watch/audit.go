@@ -92,8 +92,9 @@ func (st *stream) readFacts(facts []Fact) (*v3.TxnResponse, error) {
 	}
 	ctx, cancel := WithGrace(st.ctx)
 	defer cancel()
-	return retry.Do(ctx, st.group.patience/2, nil, func(ctx context.Context) (*v3.TxnResponse, error) {
-		return retry.KV(st.all.client).Txn(ctx).Then(ops...).Commit()
+	caller := &retry.Caller{Client: st.all.conn, Patience: st.group.patience / 2}
+	return retry.Call(ctx, caller, func(ctx context.Context) (*v3.TxnResponse, error) {
+		return st.all.conn.KV().Txn(ctx).Then(ops...).Commit()
 	})
 }
 

@@ -86,8 +86,9 @@ func (st *stream) readRevision(limit time.Duration) int64 {
 	defer stop()
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	resp, err := retry.Do(ctx, limit, nil, func(ctx context.Context) (*v3.GetResponse, error) {
-		return retry.KV(st.all.client).Get(ctx, st.key, v3.WithCountOnly())
+	caller := &retry.Caller{Client: st.all.conn, Patience: limit}
+	resp, err := retry.Call(ctx, caller, func(ctx context.Context) (*v3.GetResponse, error) {
+		return st.all.conn.KV().Get(ctx, st.key, v3.WithCountOnly())
 	})
 	if err != nil {
 		return 0

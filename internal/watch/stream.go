@@ -1,7 +1,6 @@
 package watch
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -139,15 +138,14 @@ func (ws *Watches) open(first spec, g group, md metadata.MD) *stream {
 		opened: make(chan struct{}), progress: make(chan struct{}, 1), urgent: make(chan struct{}, 1),
 	}
 	md.Set(streamKey, st.number)
-	st.ctx, st.cancel = retry.Join(
-		metadata.NewOutgoingContext(context.WithoutCancel(first.ctx), md),
-		cmp.Or(ws.client.Ctx(), context.Background())) // a client that was built by hand has none
+	ctx := metadata.NewOutgoingContext(context.WithoutCancel(first.ctx), md)
+	st.ctx, st.cancel = retry.Join(ctx, ws.conn.Ctx())
 	st.idle = time.AfterFunc(maxIdle, func() {
 		ws.mu.Lock()
 		defer ws.mu.Unlock()
 		st.closeIfIdle()
 	})
-	if retry.NewWatcher(ws.client) != nil {
+	if ws.conn.NewWatcher() != nil {
 		st.transport = newDirect(st.ctx, ws.client.ActiveConnection(), func() { st.abort(disconnected) })
 		st.reusable = true
 	} else {

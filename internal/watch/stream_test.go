@@ -153,11 +153,12 @@ func withClient(t *testing.T, test func(t *testing.T, c *client)) {
 		c.applied.Store(1)
 		etcd := v3.NewCtxClient(t.Context())
 		etcd.Watcher, etcd.KV = c, store{c: c}
-		c.watches = New(etcd, func() {
+		c.watches = NewWatches(etcd, retry.NewClient(etcd))
+		c.watches.redial = func() {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			c.redials = append(c.redials, time.Now())
-		})
+		}
 		test(t, c)
 		pass(grace)
 		require.Empty(t, c.watches.streams)
@@ -443,7 +444,7 @@ func TestWatchesOnAStreamWithAnOldToken(t *testing.T) {
 			ctx, admin := t.Context(), cluster.Client(t)
 			require.NoError(t, tc.before(ctx, admin))
 			c := connect()
-			all := New(c, func() {})
+			all := NewWatches(c, retry.NewClient(c))
 			first := all.Watch(ctx, time.Minute, "key", 0)
 			defer first.Stop()
 			require.True(t, next(first).Created)
@@ -478,7 +479,7 @@ func TestStopWhileTheServerRefusesTheWatch(t *testing.T) {
 	c, err := v3.New(cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() { c.Close() })
-	watches := New(c, func() {})
+	watches := NewWatches(c, retry.NewClient(c))
 	call := etcdtest.Go(func() error {
 		for range 2000 {
 			w := watches.Watch(t.Context(), time.Minute, "b", 0, v3.WithRange("a")) // an empty range is refused
@@ -527,7 +528,8 @@ func enableAuth(ctx context.Context, admin *v3.Client) error {
 func TestNothingIsLeftOnTheServers(t *testing.T) {
 	t.Parallel()
 	cluster := etcdtest.New(t)
-	all := New(cluster.Client(t), func() {})
+	c := cluster.Client(t)
+	all := NewWatches(c, retry.NewClient(c))
 	// Few answers arrive within this patience, so streams are replaced again and again.
 	w := all.WatchAll(t.Context(), 3*time.Millisecond, []string{"a", "b", "c"}, 0)
 	for range 20 { // the pauses between the streams grow

@@ -106,10 +106,10 @@ func (s *subscription) fail(why interruption) {
 	if time.Since(s.began) > retry.MaxPause {
 		s.failures = 0 // the watch had worked
 	}
-	time.AfterFunc(retry.Backoff(s.failures), func() {
+	time.AfterFunc(retry.Jitter(min(10*time.Millisecond<<min(s.failures, 10), retry.MaxPause)), func() {
 		s.all.mu.Lock()
 		defer s.all.mu.Unlock()
-		if s.stopped {
+		if s.stopped || s.all.conn.Ctx().Err() != nil {
 			return
 		}
 		s.from = 0

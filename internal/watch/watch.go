@@ -16,12 +16,15 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	v3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/retry"
 )
 
 // Watches manages the watches of one client.
 type Watches struct {
 	client    *v3.Client
-	redial    func()
+	conn      *retry.Client
+	redial    func()        // called while no server responds
 	auditTurn chan struct{} // full while no audit request may be sent
 
 	// mu guards the fields below, and the state of all streams, subscriptions and Watchers. It is
@@ -33,13 +36,19 @@ type Watches struct {
 	retained int                 // calls of Retain that were not released
 }
 
-// New returns the Watches of a client. redial is called while no server responds, and should make
-// gRPC try again to connect.
-func New(client *v3.Client, redial func()) *Watches {
+// NewWatches returns the Watches of a client, whose requests go through conn.
+func NewWatches(client *v3.Client, conn *retry.Client) *Watches {
 	return &Watches{
-		client: client, redial: redial,
+		client: client, conn: conn, redial: conn.Redial,
 		auditTurn: make(chan struct{}, 1), streams: make(map[group][]*stream),
 	}
+}
+
+// New is NewWatches with a retry budget of its own.
+func New(client *v3.Client, redial func()) *Watches {
+	ws := NewWatches(client, retry.NewClient(client))
+	ws.redial = redial
+	return ws
 }
 
 // Watcher delivers the responses of one or more watches, which are created again when they break.
