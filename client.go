@@ -2,6 +2,7 @@ package concurrency
 
 import (
 	"context"
+	"runtime"
 	"sync"
 	"time"
 	"weak"
@@ -23,8 +24,9 @@ type clientState struct {
 	contention txn.Contention
 	watches    *watch.Watches
 
-	mu    sync.Mutex // guards slots; never held across a call
+	mu    sync.Mutex // guards the fields below; never held across a call
 	slots weakmap.Map[v3.LeaseID, slots]
+	idle  *time.Timer // see keepStreams
 }
 
 // registry contains the state of each client. Its keys and values are weak, so it keeps neither alive. Weak
@@ -55,6 +57,25 @@ func (s *clientState) slotsOf(id v3.LeaseID) *slots {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.slots.Get(id, func() *slots { return &slots{client: s, of: map[string]*slot{}} })
+}
+
+// idleStreamTimeout is how long a client with a password keeps its streams after its last session.
+const idleStreamTimeout = time.Minute
+
+// keepStreams keeps the client's streams open for the next session. etcd's client logs in for each new
+// stream, which would otherwise cost a program with a session per lock a password check per lock.
+func (s *clientState) keepStreams() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.idle != nil && s.idle.Stop() {
+		s.idle.Reset(idleStreamTimeout)
+		return
+	}
+	releaseRenewals := s.renewals.Retain()
+	s.idle = time.AfterFunc(idleStreamTimeout, func() {
+		releaseRenewals()
+		runtime.KeepAlive(s) // the registry alone would let the next session start over
+	})
 }
 
 // caller returns a Caller for requests that do not end with a lease.

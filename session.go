@@ -40,9 +40,9 @@ type sessionOptions struct {
 	status   *LeaderStatus // of RunLeader
 }
 
-// WithTTL sets the time to live, in seconds, of the lease that [NewSession] asks for. If the process dies,
-// its locks stay taken for that time. The server may grant more: at least one and a half of its election
-// timeout. A ttl of zero or less means the default of 60 seconds.
+// WithTTL sets the time to live, in seconds, of the lease that [NewSession] requests. If the
+// process dies, its locks stay held for that long. The server grants at least 1.5 times its
+// election timeout. A ttl of zero or less means the default of 60 seconds.
 func WithTTL(ttl int) SessionOption {
 	return func(o *sessionOptions) {
 		if ttl > 0 {
@@ -62,14 +62,15 @@ func WithTTL(ttl int) SessionOption {
 // session that has ended no longer deletes keys, so the key of a failed call could remain for as long as
 // another session keeps the lease.
 //
-// A lease never has a negative ID. A session with such an ID makes no calls and has ended from the start; its
+// A lease never has a negative ID. A session with such an ID sends no requests and has ended from the start; its
 // elections can still be observed.
 func WithLease(leaseID v3.LeaseID) SessionOption {
 	return func(o *sessionOptions) { o.leaseID = leaseID }
 }
 
-// WithContext bounds the session by ctx. When ctx ends, NewSession returns, and an open session ends like an
-// orphaned one, with the cause of ctx. [Session.Close] does not revoke the lease then; it expires by itself.
+// WithContext bounds the session by ctx. When ctx is done, NewSession returns, and an open session
+// ends as if it were orphaned, with the cause of ctx. [Session.Close] then leaves the lease to
+// expire.
 func WithContext(ctx context.Context) SessionOption {
 	if ctx == nil {
 		panic("concurrency: WithContext: nil context")
@@ -77,9 +78,9 @@ func WithContext(ctx context.Context) SessionOption {
 	return func(o *sessionOptions) { o.ctx = ctx }
 }
 
-// WithSafetyMargin ends the session this much before its lease could expire. Until then, the holder of a lock
-// has time to stop, and clocks may run at different rates and processes may pause without two clients owning
-// a lock at once. In return, the session survives only faults that are shorter by the margin.
+// WithSafetyMargin ends the session d before its lease could expire. That gives the holder of a
+// lock time to stop, and allows for clock drift and paused processes. In return, the longest outage
+// that the session survives is shorter by d.
 func WithSafetyMargin(d time.Duration) SessionOption {
 	return func(o *sessionOptions) { o.margin = d }
 }
@@ -101,24 +102,26 @@ func WithTrace(t *Trace) SessionOption {
 // defaultTTL is the TTL in seconds of a session that asks for none.
 const defaultTTL = 60
 
-// defaultPatience is the patience of calls that have no lease to derive it from, see [retry.Do].
+// defaultPatience is the patience of calls that have no lease to derive it from, see [retry.Call].
 const defaultPatience = defaultTTL * time.Second
 
-// NewSession opens a session: it has a lease granted and keeps it alive in the background until the session
-// is closed or orphaned, the client is closed, or the lease is lost.
+// NewSession obtains a lease and keeps it alive in the background until the session is closed or
+// orphaned, the client or its Lease is closed, or the lease is lost.
 //
-// It waits for an answer for at most the TTL asked for. If the answer takes longer than half of the session's
-// life, it also waits for the first renewal, for at most another TTL. It returns
+// It waits for a response for at most the requested TTL. If the response takes longer than half of
+// the session's life, it also waits for the first renewal, for at most another TTL. It returns
 //
-//   - the error of the context given with [WithContext] when that ends, and [context.Canceled] when the
-//     client is closed;
-//   - an error that names the endpoints and wraps [context.DeadlineExceeded] if no server answers in time;
-//   - etcd's error otherwise: rpctypes.ErrLeaseNotFound if the lease given with [WithLease] does not exist;
-//   - an error if the safety margin is negative or not shorter than the TTL, or if [WithLeaders] is given,
-//     which is an option of [RunLeader].
+//   - ctx.Err() if the context given with [WithContext] is done, [context.Canceled] if the client
+//     is closed, and [v3.ErrKeepAliveHalted] if only its Lease is closed;
+//   - an error that names the endpoints and wraps [context.DeadlineExceeded] if no server responds
+//     in time;
+//   - an error if the safety margin is negative or not shorter than the TTL, or if an option
+//     applies only to [RunLeader];
+//   - the error from etcd otherwise, such as rpctypes.ErrLeaseNotFound if the lease given with
+//     [WithLease] does not exist.
 //
-// If NewSession fails, it revokes the lease that it was granted, which may take a second. A grant that was
-// not answered may leave a lease without keys, which expires.
+// If NewSession fails, it revokes the lease that it was granted, which may take a second. A request
+// that was retried or got no response may leave a lease without keys, which expires.
 //
 // NewSession panics if client or an option is nil.
 func NewSession(client *v3.Client, opts ...SessionOption) (*Session, error) {
@@ -128,6 +131,9 @@ func NewSession(client *v3.Client, opts ...SessionOption) (*Session, error) {
 	o := optionsOf(client, opts)
 	if o.leaders != nil {
 		return nil, errors.New("concurrency: NewSession: WithLeaders is an option of RunLeader")
+	}
+	if o.status != nil {
+		return nil, errors.New("concurrency: NewSession: WithStatus is an option of RunLeader")
 	}
 	return open(o.ctx, client, o)
 }
@@ -168,13 +174,13 @@ func (s *Session) Client() *v3.Client { return s.client }
 // Lease returns the ID of the session's lease.
 func (s *Session) Lease() v3.LeaseID { return s.id }
 
-// Ctx returns a context that is cancelled when the session ends, just before [Session.Done] is closed. Its
+// Ctx returns a context that is canceled when the session ends, just before [Session.Done] is closed. Its
 // [context.Cause] is
 //
 //   - [ErrDeadline] or [ErrLeaseGone] when the lease was lost, both of which wrap [ErrSessionExpired];
-//   - [context.Canceled] after Close or Orphan;
+//   - [context.Canceled] after Close, Orphan or client.Lease.Close;
 //   - [ErrClientClosed], which wraps context.Canceled, when the client was closed;
-//   - the cause of the context given with [WithContext] when that has ended.
+//   - the cause of the context given with [WithContext] when it is done.
 //
 // The context's Err compares the deadline with the clock. So a process that was paused beyond the deadline
 // notices it with its first call of Err, before any timer has run. Contexts derived from this one end a
@@ -184,7 +190,7 @@ func (s *Session) Ctx() context.Context { return s.ctx }
 // Done returns a channel that is closed when the session ends: when it is closed or orphaned, or its lease is
 // lost. The lease is lost
 //
-//   - when a server reports that it does not exist, in answer to a renewal or any other call;
+//   - when a server reports that it does not exist, in response to a renewal or any other request;
 //   - at the [Session.Deadline].
 //
 // Done is closed before another client can acquire a lock of the session, provided that the clocks of this
@@ -205,9 +211,10 @@ func (s *Session) TTL() time.Duration {
 	return s.lease.clock.ttl
 }
 
-// Deadline returns the time at which the session ends unless a renewal is answered before: the time at which
-// the last answered renewal was sent, plus the TTL, less the margin given with [WithSafetyMargin]. Renewals
-// are sent every third of that time. The deadline has no meaning once the session has ended.
+// Deadline returns the time at which the session ends unless it is renewed: the time at which the
+// last successful renewal was sent, plus the TTL, minus the margin given with [WithSafetyMargin].
+// Renewals are sent every third of that period. The deadline has no meaning once the session has
+// ended.
 func (s *Session) Deadline() time.Time {
 	if s.lease == nil {
 		return time.Time{}
@@ -215,13 +222,12 @@ func (s *Session) Deadline() time.Time {
 	return s.lease.clock.until()
 }
 
-// Health returns nil while the session is alive and its renewals are answered, for health checks. It makes no
-// call.
+// Health returns nil while the session is alive and its renewals succeed. It sends no request.
 //
-// The error says what is wrong: the cause of [Session.Ctx] if the session has ended, or an error that wraps
-// [ErrNoAnswer] if less than a third of the session's life is left. Two renewals in a row were not answered
-// then. The session may still recover, so this is a reason to send the process no more work, but not to
-// restart it.
+// If the session has ended, it returns the cause of [Session.Ctx]. If less than a third of the
+// session's life is left, because two renewals in a row got no response, the error wraps
+// [ErrNoAnswer]. The session may still recover, so that is a reason to send the process no more
+// work, but not to restart it.
 func (s *Session) Health() error {
 	if s.lease == nil {
 		return errors.New("concurrency: a session that NewSession did not return")
@@ -236,9 +242,9 @@ func (s *Session) Health() error {
 	return nil
 }
 
-// Orphan ends the session but leaves its lease, which expires after its TTL unless somebody else renews it.
-// Locks and elections of the session continue to work for as long as the lease lives. Orphan makes no call,
-// and no renewal is under way when it returns.
+// Orphan ends the session but leaves its lease, which expires after its TTL unless somebody else
+// renews it. Locks and elections of the session keep working for as long as the lease lives. Orphan
+// sends no request, and no renewal is started after it has returned.
 func (s *Session) Orphan() {
 	if s.lease != nil {
 		s.lease.finish(orphaned)
@@ -246,17 +252,20 @@ func (s *Session) Orphan() {
 	}
 }
 
-// Close ends the session and revokes its lease, which deletes the keys of all its locks and candidacies.
-// Waiting calls on the session return [ErrSessionExpired].
+// Close ends the session and revokes its lease, which deletes the keys of all its locks and
+// candidacies. Waiting calls on the session return [ErrSessionExpired].
 //
-// It blocks until the revocation is answered, or the lease must have expired by itself, which may take a
-// whole TTL if no server can be reached. It returns the error of the context given with [WithContext] if that
-// has ended. A lease that does not exist any more is no error, so Close may be called twice. When it has
-// returned, nothing of the session is running.
+// It blocks until etcd responds or the lease must have expired, which may take a whole TTL if no
+// server can be reached. It returns ctx.Err() if the context given with [WithContext] is done. A
+// lease that no longer exists is not an error, so Close may be called twice.
+//
+// When Close returns, the session's goroutines have stopped. A client with a password keeps its
+// streams for another minute, or until it is closed, so that the next session need not log in.
 func (s *Session) Close() error { return s.CloseContext(context.Background()) }
 
-// CloseContext is like [Session.Close], but gives up when ctx ends. It then returns the error of ctx, and the
-// lease expires after its TTL at the latest. The session has ended and nothing of it is running in any case.
+// CloseContext is like [Session.Close], but returns ctx.Err() if ctx is done first. The lease then
+// expires after its TTL at the latest. In either case the session has ended and its goroutines have
+// stopped.
 func (s *Session) CloseContext(ctx context.Context) error {
 	checkContext(ctx)
 	if s.lease == nil {

@@ -1619,7 +1619,7 @@ func TestALeaseThatWasGivenSharesTheStream(t *testing.T) {
 		opened := shared.opened.Load()
 		heir := session(t, c, concurrency.WithLease(s.Lease()))
 		survives(t, heir, 10)
-		require.EqualValues(t, 2, shared.opened.Load()-opened, "one for a call, and one to share")
+		require.EqualValues(t, 1, shared.opened.Load()-opened)
 	})
 }
 

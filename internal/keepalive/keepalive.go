@@ -52,6 +52,7 @@ type Renewals struct {
 	lastError error     // of a stream or a call; nil if a renewal was answered since
 	reopenAt  time.Time // no stream is opened before
 	running   *sync.WaitGroup
+	retained  int // see Retain
 }
 
 // New returns the Renewals of a client.
@@ -62,6 +63,33 @@ func New(client *rawclient.Client) *Renewals {
 // Lease returns the Renewal of a lease, which begins with [Renewal.Start].
 func (r *Renewals) Lease(c Config) *Renewal {
 	return &Renewal{Config: c, all: r, service: r.client.LeaseService()}
+}
+
+// Retain keeps the streams open until release is called, even if there is no lease to renew.
+func (r *Renewals) Retain() (release func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.retained++
+	return func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.retained--
+		r.closeIfUnused()
+	}
+}
+
+// closeIfUnused closes the streams if nobody needs them, and then returns their goroutines.
+func (r *Renewals) closeIfUnused() (closing *sync.WaitGroup) {
+	if len(r.kept) > 0 || r.retained > 0 {
+		return nil
+	}
+	for _, s := range r.streams {
+		s.cancel()
+	}
+	closing = r.running
+	// The next lease begins without streams and without a pause.
+	r.running, r.streams, r.broken, r.reopenAt = nil, nil, 0, time.Time{}
+	return closing
 }
 
 // schedule makes the timer fire at the due time if it would fire later.
@@ -311,7 +339,7 @@ func (r *Renewals) call(k *Renewal, sent time.Time) {
 // the retries are limited.
 func (r *Renewals) keepAliveOnce(ctx context.Context, k *Renewal) (time.Duration, error) {
 	if k.service == nil {
-		resp, err := r.client.KeepAliveOnce(ctx, k.ID)
+		resp, err := k.Renew(ctx, k.ID)
 		switch {
 		case errors.Is(err, rpctypes.ErrLeaseNotFound):
 			return 0, nil

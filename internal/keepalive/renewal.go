@@ -18,6 +18,8 @@ type Config struct {
 	Ctx      context.Context // ends with the session
 	// ByCalls renews the lease by calls instead of on a stream that other leases share.
 	ByCalls bool
+	// Renew renews the lease once. It is used only if the program has replaced client.Lease.
+	Renew func(context.Context, v3.LeaseID) (*v3.LeaseKeepAliveResponse, error)
 
 	// Answered is called when a renewal was answered, with the time at which it was sent and the lease's TTL,
 	// which is zero if the server does not have the lease. No locks are held.
@@ -51,9 +53,15 @@ func (k *Renewal) Start(due time.Time) {
 	r := k.all
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if k.over {
+		return
+	}
+	if r.running == nil {
+		r.running = &sync.WaitGroup{}
+	}
 	k.due = due
 	if len(r.kept) == 0 {
-		r.kept, r.running = map[*Renewal]struct{}{}, &sync.WaitGroup{}
+		r.kept = map[*Renewal]struct{}{}
 		r.wake = k.due
 		r.timer = time.AfterFunc(time.Until(k.due), r.send)
 	}
@@ -76,15 +84,10 @@ func (k *Renewal) Stop() {
 	}
 	k.over = true
 	delete(r.kept, k)
-	if len(r.kept) > 0 {
-		return
+	if len(r.kept) == 0 && r.timer != nil {
+		r.timer.Stop()
 	}
-	r.timer.Stop()
-	for _, s := range r.streams {
-		s.cancel()
-	}
-	// The next lease begins without streams and without a pause.
-	k.last, r.streams, r.broken, r.reopenAt = r.running, nil, 0, time.Time{}
+	k.last = r.closeIfUnused()
 }
 
 // Wait waits for the renewals that are under way after Stop.
@@ -93,8 +96,11 @@ func (k *Renewal) Wait() {
 		return
 	}
 	k.calls.Wait()
-	if k.last != nil {
-		k.last.Wait()
+	k.all.mu.Lock()
+	last := k.last
+	k.all.mu.Unlock()
+	if last != nil {
+		last.Wait()
 	}
 }
 

@@ -30,20 +30,26 @@ func (c *Client) LeaseService() pb.LeaseClient {
 	return fieldAs[pb.LeaseClient](fieldAs[pb.LeaseClient](api, "remote"), "lc")
 }
 
+// LeaseReplaced reports whether the program has replaced or wrapped client.Lease, other than with a
+// namespace.
+func (c *Client) LeaseReplaced() bool {
+	return reflect.TypeOf(withoutNamespaces(c.client.Lease)) != reflect.TypeOf(stockLease)
+}
+
 // LeaseCtx returns a context that is canceled by client.Lease.Close. It is never canceled if the
 // program has replaced client.Lease.
 func (c *Client) LeaseCtx() context.Context {
-	api := withoutNamespaces(c.client.Lease)
-	if reflect.TypeOf(api) != reflect.TypeOf(stockLease) {
+	if c.LeaseReplaced() {
 		return context.Background()
 	}
+	api := withoutNamespaces(c.client.Lease)
 	return cmp.Or(fieldAs[context.Context](api, "stopCtx"), context.Background())
 }
 
 // StreamsMayLogIn reports whether opening a stream may cost the server a password check. The
 // credentials of a borrowed connection are unknown.
 func (c *Client) StreamsMayLogIn() bool {
-	return c.client.Username != "" || c.client.ActiveConnection() == nil
+	return c.client.Username != "" || c.client.ActiveConnection() == nil && c.LeaseService() != nil
 }
 
 var namespaced = reflect.TypeOf(namespace.NewLease(nil, ""))
