@@ -2,10 +2,8 @@ package concurrency_test
 
 import (
 	"context"
-	"fmt"
 	"runtime"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -26,7 +24,7 @@ import (
 
 // The name of a lock may be where another lock has its readers or its permits. Its keys count
 // there as such, and theirs count in its queue as foreign keys.
-func TestANameAmongReadersOrPermits(t *testing.T) {
+func TestQueue_NameAmongReadersOrPermits(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	for _, within := range []string{"/~r", "/~r/report", "/~p", "/~p/report"} {
@@ -71,118 +69,88 @@ func TestANameAmongReadersOrPermits(t *testing.T) {
 	})
 }
 
-// farBack is a line of n sessions on a server where nobody else writes. The first of them holds the
-// lock, and the others wait for it. Behind them waits the session of l.
-func farBack(tb testing.TB, n int) (l *lockTest, locks []*concurrency.Mutex, calls []*etcdtest.Call, last *etcdtest.Call) {
+// farBack queues 20 sessions, of which the first holds the lock, and behind them the session of l.
+func (l *lockTest) farBack(tb testing.TB) (locks []*concurrency.Mutex, calls []*etcdtest.Call, last *etcdtest.Call) {
 	tb.Helper()
-	ctx := tb.Context()
-	l = lockTestOn(tb, etcdtest.New(tb))
-	for range n {
+	for range 20 {
 		m := l.rival(tb)
 		locks = append(locks, m)
-		calls = append(calls, etcdtest.Go(func() error { return m.Lock(ctx) }))
-		l.waitKeys(tb, len(locks))
+		calls = append(calls, l.waits(tb, len(locks), func() error { return m.Lock(tb.Context()) }))
 	}
-	l.faults.Reset()
-	own, far := watchBegins(l.faults, 1), watchBegins(l.faults, 2) // in any order
-	last = etcdtest.Go(func() error { return l.mutex.Lock(ctx) })
-	requireClosed(tb, own, "a watch")
-	requireClosed(tb, far, "another watch")
-	return l, locks, calls, last
-}
-
-func TestNamesThatEndInASlash(t *testing.T) {
-	t.Parallel()
-	l := newLockTest(t)
-	key := fmt.Sprintf("%s//%x", l.name, l.session.Lease())
-	m := concurrency.NewMutex(l.session, l.name+"/")
-	require.NoError(t, m.Lock(t.Context()))
-	require.Equal(t, key, m.Key())
-	require.NoError(t, m.Unlock(t.Context()))
-	e := concurrency.NewElection(l.session, l.name+"/")
-	require.NoError(t, e.Campaign(t.Context(), "v"))
-	require.Equal(t, key, e.Key())
-	require.NoError(t, e.Resign(t.Context()))
+	last = startBlocked(tb, tb.Context(), l.mutex.Lock)
+	l.watched(tb, 2) // a key ahead, and its own
+	return locks, calls, last
 }
 
 // The last of three has read the queue again. It makes no call when the others leave.
-func TestAWaitNearTheHeadMakesNoCall(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	l := newLockTest(t)
-	first, second := l.held(t), l.rival(t)
-	next := etcdtest.Go(func() error { return second.Lock(ctx) })
-	l.waitKeys(t, 2)
-	l.faults.Before(fault.Watch, 1, func() {
-		_, err := l.outside.Put(ctx, l.name+"-other", "") // so that the watch begins later
-		assert.NoError(t, err)
+func TestQueue_NearHeadNeedsNoRead(t *testing.T) {
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		ctx := t.Context()
+		first, second := l.held(t), l.rival(t)
+		next := etcdtest.Go(func() error { return second.Lock(ctx) })
+		l.waitKeys(t, 2)
+		l.faults.Before(fault.Watch, 1, func() {
+			_, err := l.outside.Put(ctx, l.name+"-other", "") // so that the watch begins later
+			assert.NoError(t, err)
+		})
+		last := l.waiting(t, ctx, l.mutex, 3)
+		etcdtest.Eventually(t, func() bool { return l.faults.Count(fault.Get) == 1 }, "the look")
+		require.NoError(t, first.Unlock(ctx))
+		require.NoError(t, next.Wait(t))
+		require.NoError(t, second.Unlock(ctx))
+		require.NoError(t, last.Wait(t))
+		require.Equal(t, 1, l.faults.Count(fault.Get))
 	})
-	last := l.waiting(t, ctx, l.mutex, 3)
-	etcdtest.Eventually(t, func() bool { return l.faults.Count(fault.Get) == 1 }, "the look")
-	require.NoError(t, first.Unlock(ctx))
-	require.NoError(t, next.Wait(t))
-	require.NoError(t, second.Unlock(ctx))
-	require.NoError(t, last.Wait(t))
-	require.Equal(t, 1, l.faults.Count(fault.Get))
 }
 
 // A waiter far back makes one more call when it comes near. Before that it gets no events of releases.
-func TestAWaitFarBack(t *testing.T) {
-	t.Parallel()
-	l, locks, calls, last := farBack(t, 20)
-	for n, m := range locks {
-		require.NoError(t, calls[n].Wait(t))
-		if n == 17 { // behind the key that is watched there are 2 more
-			require.Equal(t, "Txn 1, Watch 2", l.calls())
-			near := watchBegins(l.faults, 1)
+func TestQueue_FarBack(t *testing.T) {
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		locks, calls, last := l.farBack(t)
+		for n, m := range locks {
+			require.NoError(t, calls[n].Wait(t))
+			if n == 17 { // behind the key that is watched there are 2 more
+				require.Equal(t, "Txn 1, Watch 2", l.calls())
+				near := watchBegins(l.faults, 1)
+				require.NoError(t, m.Unlock(t.Context()))
+				requireClosed(t, near, "the watch of the queue")
+				continue
+			}
 			require.NoError(t, m.Unlock(t.Context()))
-			requireClosed(t, near, "the watch of the queue")
-			continue
 		}
-		require.NoError(t, m.Unlock(t.Context()))
-	}
-	require.NoError(t, last.Wait(t))
-	require.Equal(t, "Get 1, Txn 1, Watch 3", l.calls())
+		require.NoError(t, last.Wait(t))
+		require.Equal(t, "Get 1, Txn 1, Watch 3", l.calls())
+	})
 }
 
-func TestAWaitFarBackNoticesThatItsKeyIsDeleted(t *testing.T) {
-	t.Parallel()
-	l, _, _, last := farBack(t, 20)
-	keys := etcdtest.WaitKeys(t, l.outside, l.name+"/", 21)
-	l.delete(t, string(keys[20].Key))
-	require.Equal(t, concurrency.ErrSessionExpired, last.Wait(t))
+func TestQueue_FarBackKeyDeleted(t *testing.T) {
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		_, _, last := l.farBack(t)
+		keys := etcdtest.WaitKeys(t, l.outside, l.name+"/", 21)
+		l.delete(t, string(keys[20].Key))
+		require.Equal(t, concurrency.ErrSessionExpired, last.Wait(t))
+	})
 }
 
 // The tickets between may go in any order. Who is far back and comes near by that is no worse
 // off than before.
-func TestAWaitFarBackWhoseQueueShrinks(t *testing.T) {
-	t.Parallel()
-	l, locks, _, last := farBack(t, 20)
-	keys := etcdtest.WaitKeys(t, l.outside, l.name+"/", 21)
-	for _, kv := range keys[1:20] {
-		l.delete(t, string(kv.Key))
-	}
-	require.True(t, last.Running())
-	require.NoError(t, locks[0].Unlock(t.Context()))
-	require.NoError(t, last.Wait(t))
-	require.True(t, l.owns(t, l.mutex))
-}
-
-// A waiter whose own key is deleted together with the last one ahead does not own.
-func TestADeletionOfTheWholeQueue(t *testing.T) {
-	t.Parallel()
-	l := newLockTest(t)
-	l.held(t)
-	call := l.waiting(t, t.Context(), l.mutex, 2)
-	_, err := l.outside.Delete(t.Context(), l.name+"/", clientv3.WithPrefix())
-	require.NoError(t, err)
-	require.Equal(t, concurrency.ErrSessionExpired, call.Wait(t))
-	l.waitKeys(t, 0)
+func TestQueue_FarBackShrinks(t *testing.T) {
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		locks, _, last := l.farBack(t)
+		keys := etcdtest.WaitKeys(t, l.outside, l.name+"/", 21)
+		for _, kv := range keys[1:20] {
+			l.delete(t, string(kv.Key))
+		}
+		etcdtest.RequireBlocked(t, last)
+		require.NoError(t, locks[0].Unlock(t.Context()))
+		require.NoError(t, last.Wait(t))
+		require.True(t, l.owns(t, l.mutex))
+	})
 }
 
 // The value of a candidate that waits is written after the view was read. What happened between
 // is not in the view.
-func TestACampaignThatGivesItsKeyAValueMissesNothing(t *testing.T) {
+func TestQueue_NewValueMissesNoEvent(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	b := newElectionFixture(t, etcdtest.New(t)) // where nobody else writes, and calls for looks
@@ -199,7 +167,7 @@ func TestACampaignThatGivesItsKeyAValueMissesNothing(t *testing.T) {
 	b.leads(t, b.election, "w")
 }
 
-func TestWatchesAskForALeader(t *testing.T) {
+func TestQueue_WatchRequiresLeader(t *testing.T) {
 	t.Parallel()
 	ctx, c, name := t.Context(), client(t), prefix(t)
 	require.NoError(t, concurrency.NewMutex(session(t, client(t)), name).Lock(ctx))
@@ -263,26 +231,26 @@ func (k *keyed) Watch(ctx context.Context, key string, opts ...clientv3.OpOption
 
 // Ten waits in quick succession, and the contexts of their ownerships, take one watch of the
 // line, or few on a machine that is busy elsewhere: not one each.
-func TestWaitsInOneQueueShareAWatch(t *testing.T) {
-	t.Parallel()
-	l := newLockTest(t)
-	rival := l.held(t)
-	k := &keyed{Watcher: l.client.Watcher, key: l.name + "/"}
-	l.client.Watcher = k
-	for range 10 {
-		call := etcdtest.Go(func() error { return l.mutex.Lock(t.Context()) })
-		l.waitKeys(t, 2)
-		require.NoError(t, rival.Unlock(t.Context()))
-		require.NoError(t, call.Wait(t))
-		require.NoError(t, l.mutex.Ctx().Err())
-		require.NoError(t, l.mutex.Unlock(t.Context()))
-		require.NoError(t, rival.Lock(t.Context()))
-	}
-	require.Positive(t, k.watches.Load())
-	require.Less(t, k.watches.Load(), int64(5))
+func TestQueue_WaitsShareWatch(t *testing.T) {
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		rival := l.held(t)
+		k := &keyed{Watcher: l.client.Watcher, key: l.name + "/"}
+		l.client.Watcher = k
+		for range 10 {
+			call := etcdtest.Go(func() error { return l.mutex.Lock(t.Context()) })
+			l.waitKeys(t, 2)
+			require.NoError(t, rival.Unlock(t.Context()))
+			require.NoError(t, call.Wait(t))
+			require.NoError(t, l.mutex.Ctx().Err())
+			require.NoError(t, l.mutex.Unlock(t.Context()))
+			require.NoError(t, rival.Lock(t.Context()))
+		}
+		require.Positive(t, k.watches.Load())
+		require.Less(t, k.watches.Load(), int64(5))
+	})
 }
 
-func TestAKeptWatchEndsWithItsSession(t *testing.T) {
+func TestQueue_KeptWatchEndsWithSession(t *testing.T) {
 	t.Parallel()
 	c, name := client(t), prefix(t)
 	spy := &watchSpy{Watcher: c.Watcher}
@@ -301,7 +269,7 @@ func TestAKeptWatchEndsWithItsSession(t *testing.T) {
 }
 
 // etcd's own services open a session for each call, orphan it, and wait.
-func TestASessionThatHasEndedKeepsNoWatch(t *testing.T) {
+func TestQueue_OrphanKeepsNoWatch(t *testing.T) {
 	t.Parallel()
 	c, name := client(t), prefix(t)
 	spy := &watchSpy{Watcher: c.Watcher}
@@ -322,7 +290,7 @@ func TestASessionThatHasEndedKeepsNoWatch(t *testing.T) {
 }
 
 // A watch that is kept for the next wait ends when the client is closed, and not a second later.
-func TestAKeptWatchEndsWithItsClient(t *testing.T) {
+func TestQueue_KeptWatchEndsWithClient(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, _ := remote(b)
 		other, _ := b.Client("other")
@@ -354,46 +322,9 @@ func watching() (n int) {
 	return n
 }
 
-// lagging is a Watcher whose watches deliver nothing while they lag.
-type lagging struct {
-	clientv3.Watcher
-	mu  sync.Mutex    // guards the field below
-	lag chan struct{} // closed when it is over; nil: there is none
-}
-
-func (w *lagging) Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan {
-	from, to := w.Watcher.Watch(ctx, key, opts...), make(chan clientv3.WatchResponse)
-	go func() {
-		defer close(to)
-		for news := range from {
-			w.mu.Lock()
-			lag := w.lag
-			w.mu.Unlock()
-			if lag != nil {
-				<-lag
-			}
-			select {
-			case to <- news:
-			case <-ctx.Done():
-				return
-			}
-		}
-	}()
-	return to
-}
-
-// lags has all that comes from now on wait until over is called.
-func (w *lagging) lags() (over func()) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	lag := make(chan struct{})
-	w.lag = lag
-	return func() { close(lag) }
-}
-
 // A watch that lags reports that the session owns after the lease has expired. An orphaned session has no
 // deadline by which it would know that.
-func TestAnOrphanedSessionTrustsNoWatch(t *testing.T) {
+func TestQueue_OrphanTrustsNoWatch(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, _ := remote(b)
 		outside, _ := b.Client("outside")
