@@ -34,6 +34,7 @@ func giveUp(tb testing.TB, l *lockTest, kv *late) {
 }
 
 func TestCleanup_LateJoin(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		kv := l.delayJoin(nil)
 		giveUp(t, l, kv)
@@ -43,6 +44,7 @@ func TestCleanup_LateJoin(t *testing.T) {
 }
 
 func TestCleanup_LateJoinAfterTTL(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		kv := l.delayJoin(nil)
 		giveUp(t, l, kv)
@@ -55,6 +57,7 @@ func TestCleanup_LateJoinAfterTTL(t *testing.T) {
 }
 
 func TestCleanup_LateJoinOnInheritedLease(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		kv := l.delayJoin(nil)
 		giveUp(t, l, kv)
@@ -70,6 +73,7 @@ func TestCleanup_LateJoinOnInheritedLease(t *testing.T) {
 
 // It becomes the ticket of the other handle.
 func TestCleanup_LateJoinWhileSiblingWaits(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		ctx := t.Context()
 		kv := l.delayJoin(nil)
@@ -83,6 +87,7 @@ func TestCleanup_LateJoinWhileSiblingWaits(t *testing.T) {
 }
 
 func TestCleanup_LateJoinAfterSiblingReleased(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		ctx := t.Context()
 		kv := l.delayJoin(nil)
@@ -98,6 +103,7 @@ func TestCleanup_LateJoinAfterSiblingReleased(t *testing.T) {
 }
 
 func TestCleanup_SparesOtherSessionOnLease(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		ctx := t.Context()
 		kv := l.delayJoin(nil)
@@ -115,6 +121,7 @@ func TestCleanup_SparesOtherSessionOnLease(t *testing.T) {
 }
 
 func TestCleanup_DuplicateJoinAfterRelease(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		ctx := t.Context()
 		kv := l.delayJoin(rpctypes.ErrTimeout)
@@ -126,6 +133,7 @@ func TestCleanup_DuplicateJoinAfterRelease(t *testing.T) {
 }
 
 func TestCleanup_SparesLaterAcquisition(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		ctx := t.Context()
 		l.held(t)
@@ -151,6 +159,7 @@ func TestCleanup_SparesLaterAcquisition(t *testing.T) {
 // An orphaned session looks for a join without an answer for as long as its lease lives, and gets no event
 // when that ends.
 func TestCleanup_OrphanStopsReading(t *testing.T) {
+	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, _ := remote(b)
 		kv := &late{KV: c.KV, next: true}
@@ -174,6 +183,7 @@ func TestCleanup_OrphanStopsReading(t *testing.T) {
 // A clean-up goes on for as long as the session lives, however long no server answers:
 // nobody else could end the wait of those behind.
 func TestCleanup_LastsAsLongAsSession(t *testing.T) {
+	t.Parallel()
 	silent := func(l *lockTest, kind fault.Kind) {
 		l.faults.Refuse(kind, 1e6, codes.Unavailable, "etcdserver: no leader")
 	}
@@ -211,6 +221,7 @@ func TestCleanup_LastsAsLongAsSession(t *testing.T) {
 
 // A clean-up leaves a release alone: one that finds its ticket gone would take it for lost.
 func TestCleanup_SparesRelease(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		l.faults.LoseAnswer(fault.Txn, 1, nil) // so that the key is looked for, for a TTL
 		require.NoError(t, l.mutex.Do(t.Context(), func(context.Context) error {
@@ -229,6 +240,7 @@ func TestCleanup_SparesRelease(t *testing.T) {
 
 // A server with auth may refuse what has no caller, such as a clean-up, for good.
 func TestCleanup_OrphanStopsDeleting(t *testing.T) {
+	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, _ := remote(b)
 		outside, _ := b.Client("outside")
@@ -256,6 +268,7 @@ func TestCleanup_OrphanStopsDeleting(t *testing.T) {
 
 // With a round trip of half the TTL, many calls are sent again before they are answered. That leads to a few reads.
 func TestCleanup_DoesNotFloodSlowServer(t *testing.T) {
+	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, n := remote(b)
 		other, _ := b.Client("other")

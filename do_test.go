@@ -17,6 +17,7 @@ import (
 )
 
 func TestDo_HoldsDuringWork(t *testing.T) {
+	t.Parallel()
 	eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
 		type key struct{}
 		outer := context.WithValue(t.Context(), key{}, "of the caller")
@@ -39,6 +40,7 @@ func TestDo_HoldsDuringWork(t *testing.T) {
 }
 
 func TestDo_CancelsWorkBeforeDeletion(t *testing.T) {
+	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 		var inner context.Context
 		var sent *fault.Gate
@@ -67,6 +69,7 @@ func TestDo_CancelsWorkBeforeDeletion(t *testing.T) {
 }
 
 func TestDo_HoldsUntilCanceledWorkReturns(t *testing.T) {
+	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 		bound, cancel := context.WithCancel(t.Context())
 		working, stopping, stopped := make(chan struct{}), make(chan struct{}), make(chan struct{})
@@ -138,6 +141,7 @@ func loseOwnership(t *testing.T, l *lockTest, h holder, ctx context.Context) {
 }
 
 func TestDo_Errors(t *testing.T) {
+	t.Parallel()
 	for _, o := range doOutcomes {
 		t.Run(o.how, func(t *testing.T) {
 			eachLock(t, upstreamKinds, func(t *testing.T, l *lockTest, h holder) {
@@ -155,6 +159,7 @@ func TestDo_Errors(t *testing.T) {
 }
 
 func TestDo_AfterFailedRelease(t *testing.T) {
+	t.Parallel()
 	eachLock(t, reentrantKinds, func(t *testing.T, l *lockTest, h holder) {
 		require.Equal(t, rpctypes.ErrPermissionDenied, h.during(t.Context(), func(context.Context) error {
 			l.deny(fault.Txn)
@@ -170,6 +175,7 @@ func TestDo_AfterFailedRelease(t *testing.T) {
 
 // An acquisition that failed runs no work.
 func TestDo_AcquisitionFails(t *testing.T) {
+	t.Parallel()
 	eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
 		require.Equal(t, context.Canceled, h.during(cancelled(), mustNotRun(t)))
 		l.deny(fault.Txn)
@@ -181,6 +187,7 @@ func TestDo_AcquisitionFails(t *testing.T) {
 }
 
 func TestDo_WaitTimesOut(t *testing.T) {
+	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 		l.held(t)
 		bound, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
@@ -191,6 +198,7 @@ func TestDo_WaitTimesOut(t *testing.T) {
 }
 
 func TestDo_Loss(t *testing.T) {
+	t.Parallel()
 	t.Run("that only the release shows", func(t *testing.T) {
 		eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
 			l.faults.Hold(fault.Watch, 1)
@@ -253,6 +261,7 @@ func TestDo_Loss(t *testing.T) {
 }
 
 func TestDo_Misuse(t *testing.T) {
+	t.Parallel()
 	t.Run("held already", func(t *testing.T) {
 		eachLock(t, reentrantKinds, func(t *testing.T, l *lockTest, h holder) {
 			require.NoError(t, h.take(t.Context()))
@@ -305,6 +314,7 @@ func TestDo_Misuse(t *testing.T) {
 }
 
 func TestDo_UnresponsiveServer(t *testing.T) {
+	t.Parallel()
 	for _, when := range []string{"while the work runs", "after it has returned"} {
 		t.Run("returns within a second of the context's end, "+when, func(t *testing.T) {
 			eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
@@ -345,6 +355,7 @@ func TestDo_UnresponsiveServer(t *testing.T) {
 }
 
 func TestDo_ReleaseOutlastsTTL(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		require.NoError(t, l.mutex.Do(t.Context(), func(context.Context) error {
 			l.faults.Refuse(fault.Txn, 1e6, codes.Unavailable, "etcdserver: no leader")
@@ -358,6 +369,7 @@ func TestDo_ReleaseOutlastsTTL(t *testing.T) {
 // A Do whose context has ended leaves its deletion to the clean-up. The call is lost, and the
 // next Do deletes the ticket by itself: it and all that follow run.
 func TestDo_AfterLostRelease(t *testing.T) {
+	t.Parallel()
 	eachLock(t, upstreamKinds, func(t *testing.T, l *lockTest, h holder) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var deletions [2]*fault.Gate // of the release and of the clean-up: lost for as long as the test runs

@@ -32,6 +32,7 @@ func TestElection_CandidateHasValue(t *testing.T) {
 }
 
 func TestElection_CampaignAgainAsLeader(t *testing.T) {
+	t.Parallel()
 	virtualElectionTest(t, func(t *testing.T, b *electionFixture) {
 		ctx := t.Context()
 		b.wins(t, b.election, "old")
@@ -272,6 +273,7 @@ func TestElection_ProclaimIsNotRetried(t *testing.T) {
 }
 
 func TestElection_Resign(t *testing.T) {
+	t.Parallel()
 	virtualElectionTest(t, func(t *testing.T, b *electionFixture) {
 		ctx := t.Context()
 		b.wins(t, b.election, "v")
@@ -346,6 +348,7 @@ func TestElection_Leader(t *testing.T) {
 
 // The leader has proclaimed since the candidate came: its key is the one modified last.
 func TestElection_LeaderIsOldestTicket(t *testing.T) {
+	t.Parallel()
 	virtualElectionTest(t, func(t *testing.T, b *electionFixture) {
 		ctx := t.Context()
 		b.wins(t, b.election, "leader")
@@ -397,6 +400,7 @@ func TestElection_Header(t *testing.T) {
 
 // The deletion of the earlier ticket is answered when the handle leads by a newer one.
 func TestElection_LateResponseToResign(t *testing.T) {
+	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, _ := remote(b)
 		outside, _ := b.Client("outside")

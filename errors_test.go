@@ -15,6 +15,7 @@ import (
 
 // In each case the first call learns from the server that the lease is gone, and the second knows it.
 func TestErrors_ExpiredSession(t *testing.T) {
+	t.Parallel()
 	twice := func(t *testing.T, l *lockTest, call func(context.Context) error, check func(testing.TB, error)) {
 		t.Helper()
 		etcdtest.Settle()

@@ -17,6 +17,7 @@ import (
 )
 
 func TestGuard_FormerOwnerCannotCommit(t *testing.T) {
+	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 		ctx, key := t.Context(), l.name+"-data"
 		put := func(value string, guard clientv3.Cmp) error { return guardedPut(ctx, l.client, key, value, guard) }

@@ -24,6 +24,7 @@ import (
 // continues in ownership_test.go for contexts, do_test.go for Do and fencing_test.go for guards.
 
 func TestAcquire_FreeLock(t *testing.T) {
+	t.Parallel()
 	eachAcquisition(t, func(t *testing.T, l *lockTest, h holder) {
 		ctx, rival := t.Context(), l.rival(t)
 		require.NoError(t, h.take(ctx))
@@ -43,6 +44,7 @@ func TestAcquire_FreeLock(t *testing.T) {
 }
 
 func TestAcquire_Again(t *testing.T) {
+	t.Parallel()
 	eachLock(t, reentrantKinds, func(t *testing.T, l *lockTest, h holder) {
 		ctx := t.Context()
 		require.NoError(t, h.take(ctx))
@@ -60,6 +62,7 @@ func TestAcquire_Again(t *testing.T) {
 }
 
 func TestAcquire_AfterUnnoticedLoss(t *testing.T) {
+	t.Parallel()
 	eachLock(t, reentrantKinds, func(t *testing.T, l *lockTest, h holder) {
 		require.NoError(t, h.take(t.Context()))
 		rev := h.Rev()
@@ -71,6 +74,7 @@ func TestAcquire_AfterUnnoticedLoss(t *testing.T) {
 }
 
 func TestAcquire_GoroutinesShareHandle(t *testing.T) {
+	t.Parallel()
 	eachLock(t, guardedKinds, func(t *testing.T, l *lockTest, h holder) {
 		ctx := t.Context()
 		var calls []*etcdtest.Call
@@ -91,6 +95,7 @@ func TestAcquire_GoroutinesShareHandle(t *testing.T) {
 }
 
 func TestAcquire_TryWritesNothingIfBusy(t *testing.T) {
+	t.Parallel()
 	eachLock(t, tryKinds, func(t *testing.T, l *lockTest, h holder) {
 		l.heldByOpponent(t)
 		before := l.revision(t)
@@ -101,6 +106,7 @@ func TestAcquire_TryWritesNothingIfBusy(t *testing.T) {
 }
 
 func TestAcquire_CanceledBeforeRequest(t *testing.T) {
+	t.Parallel()
 	eachAcquisition(t, func(t *testing.T, l *lockTest, h holder) {
 		l.requireError(t, context.Canceled, h.take(cancelled()))
 		etcdtest.Settle()
@@ -109,6 +115,7 @@ func TestAcquire_CanceledBeforeRequest(t *testing.T) {
 }
 
 func TestAcquire_CanceledBeforeResponse(t *testing.T) {
+	t.Parallel()
 	eachAcquisition(t, func(t *testing.T, l *lockTest, h holder) {
 		l.givesUp(t, 1, h.take)
 		require.Empty(t, l.sessionKeys(t), "the key is gone when the call returns")
@@ -117,6 +124,7 @@ func TestAcquire_CanceledBeforeResponse(t *testing.T) {
 }
 
 func TestAcquire_TransientErrors(t *testing.T) {
+	t.Parallel()
 	eachAcquisition(t, func(t *testing.T, l *lockTest, h holder) {
 		before := l.revision(t)
 		l.failTransiently()
@@ -131,6 +139,7 @@ func TestAcquire_TransientErrors(t *testing.T) {
 }
 
 func TestAcquire_PermanentError(t *testing.T) {
+	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 		l.deny(fault.Txn)
 		l.requireError(t, rpctypes.ErrPermissionDenied, h.take(t.Context()))
@@ -139,6 +148,7 @@ func TestAcquire_PermanentError(t *testing.T) {
 }
 
 func TestAcquire_UnresponsiveServer(t *testing.T) {
+	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 		ctx, cancel := context.WithCancel(t.Context())
 		l.network.Stall(stallTime)
@@ -181,6 +191,7 @@ func TestAcquire_AllKindsExcludeEachOther(t *testing.T) {
 }
 
 func TestWait_FirstComeFirstServed(t *testing.T) {
+	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 		ctx := t.Context()
 		current := l.heldByOpponent(t)
@@ -200,7 +211,24 @@ func TestWait_FirstComeFirstServed(t *testing.T) {
 	})
 }
 
+// etcd serves a watch that starts at a past revision only every 100 ms. No waiter depends on that.
+func TestWait_HandOverIsImmediate(t *testing.T) {
+	t.Parallel()
+	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
+		ctx, current, next := t.Context(), l.heldByOpponent(t), h
+		for range 4 {
+			call := l.waits(t, 2, func() error { return next.take(ctx) })
+			require.NoError(t, current.giveBack(ctx))
+			released := time.Now()
+			require.NoError(t, call.Wait(t))
+			require.Less(t, time.Since(released), 10*time.Millisecond)
+			current, next = next, current
+		}
+	})
+}
+
 func TestWait_PredecessorGivesUp(t *testing.T) {
+	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 		held := l.heldByOpponent(t)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -216,6 +244,7 @@ func TestWait_PredecessorGivesUp(t *testing.T) {
 
 // A Mutex waits for all who share the lock, and those who come later wait for the Mutex.
 func TestWait_MutexBetweenSharers(t *testing.T) {
+	t.Parallel()
 	kinds := []lockKind{{name: "Readers", handle: readerOf}, {name: "Permits", handle: permitOf(5)}}
 	eachLock(t, kinds, func(t *testing.T, l *lockTest, first holder) {
 		ctx, m := t.Context(), l.rival(t)
@@ -237,6 +266,7 @@ func TestWait_MutexBetweenSharers(t *testing.T) {
 }
 
 func TestWait_UpstreamMutex(t *testing.T) {
+	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 		ctx := t.Context()
 		s, err := upstream.NewSession(l.outside)
@@ -257,6 +287,7 @@ func TestWait_UpstreamMutex(t *testing.T) {
 
 // A foreign key counts as an exclusive holder, wherever it sorts among readers and permits.
 func TestWait_ForeignKeys(t *testing.T) {
+	t.Parallel()
 	kinds := append(slices.Clone(tryKinds), lockKind{name: "ThreePermits", handle: permitOf(3)})
 	eachLock(t, kinds, func(t *testing.T, l *lockTest, h holder) {
 		ctx := t.Context()
@@ -274,6 +305,7 @@ func TestWait_ForeignKeys(t *testing.T) {
 }
 
 func TestWait_HeaderProvesOwnership(t *testing.T) {
+	t.Parallel()
 	eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
 		ctx := t.Context()
 		held := l.heldByOpponent(t)
@@ -289,6 +321,7 @@ func TestWait_HeaderProvesOwnership(t *testing.T) {
 }
 
 func TestWait_ContextDone(t *testing.T) {
+	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 		l.heldByOpponent(t)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -305,6 +338,7 @@ func TestWait_ContextDone(t *testing.T) {
 }
 
 func TestWait_UnresponsiveServer(t *testing.T) {
+	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 		l.heldByOpponent(t)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -317,6 +351,7 @@ func TestWait_UnresponsiveServer(t *testing.T) {
 }
 
 func TestWait_BrokenWatch(t *testing.T) {
+	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 		held := l.heldByOpponent(t)
 		broken := l.faults.BreakWatch(1, nil)
@@ -329,6 +364,7 @@ func TestWait_BrokenWatch(t *testing.T) {
 }
 
 func TestWait_PermanentError(t *testing.T) {
+	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 		l.heldByOpponent(t)
 		broken := l.faults.BreakWatch(1, nil)
@@ -342,6 +378,7 @@ func TestWait_PermanentError(t *testing.T) {
 }
 
 func TestWait_KeyDeleted(t *testing.T) {
+	t.Parallel()
 	eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
 		held := l.heldByOpponent(t)
 		call := startBlocked(t, t.Context(), h.take)
@@ -354,6 +391,7 @@ func TestWait_KeyDeleted(t *testing.T) {
 
 // The waiter's key is deleted in the same revision as the holder's.
 func TestWait_QueueDeleted(t *testing.T) {
+	t.Parallel()
 	eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
 		l.held(t)
 		call := startBlocked(t, t.Context(), h.take)
@@ -365,6 +403,7 @@ func TestWait_QueueDeleted(t *testing.T) {
 }
 
 func TestWait_LeaseRevoked(t *testing.T) {
+	t.Parallel()
 	eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
 		l.heldByOpponent(t)
 		call := startBlocked(t, t.Context(), h.take)
@@ -376,6 +415,7 @@ func TestWait_LeaseRevoked(t *testing.T) {
 }
 
 func TestWait_ClientClosed(t *testing.T) {
+	t.Parallel()
 	eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
 		l.heldByOpponent(t)
 		call := startBlocked(t, t.Context(), h.take)
@@ -387,6 +427,7 @@ func TestWait_ClientClosed(t *testing.T) {
 }
 
 func TestRelease_NotHeld(t *testing.T) {
+	t.Parallel()
 	eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
 		ctx, want := t.Context(), concurrency.ErrLockReleased
 		if l.kind.name == electionKind.name {
@@ -402,6 +443,7 @@ func TestRelease_NotHeld(t *testing.T) {
 }
 
 func TestRelease_AfterLoss(t *testing.T) {
+	t.Parallel()
 	for name, lose := range map[string]func(*testing.T, *lockTest, holder){
 		"KeyDeleted":    func(t *testing.T, l *lockTest, h holder) { l.delete(t, h.Key()) },
 		"LeaseRevoked":  func(t *testing.T, l *lockTest, _ holder) { revoke(t, l.outside, l.session) },
@@ -424,6 +466,7 @@ func TestRelease_AfterLoss(t *testing.T) {
 }
 
 func TestRelease_TransientErrors(t *testing.T) {
+	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 		require.NoError(t, h.take(t.Context()))
 		l.failTransiently()
@@ -452,6 +495,7 @@ var releaseFailures = []struct {
 }
 
 func TestRelease_ContinuesAfterFailure(t *testing.T) {
+	t.Parallel()
 	for _, failure := range releaseFailures {
 		t.Run(failure.name, func(t *testing.T) {
 			eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
@@ -466,6 +510,7 @@ func TestRelease_ContinuesAfterFailure(t *testing.T) {
 }
 
 func TestRelease_CanBeRetried(t *testing.T) {
+	t.Parallel()
 	eachLock(t, reentrantKinds, func(t *testing.T, l *lockTest, h holder) {
 		for _, failure := range releaseFailures {
 			require.NoError(t, h.take(t.Context()))
@@ -480,6 +525,7 @@ func TestRelease_CanBeRetried(t *testing.T) {
 
 // The deletion may still arrive, so nobody may hold the lock by that ticket again.
 func TestRelease_FailedTicketIsNotReused(t *testing.T) {
+	t.Parallel()
 	eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
 		ctx := t.Context()
 		require.NoError(t, h.take(ctx))
@@ -502,6 +548,7 @@ func TestRelease_FailedTicketIsNotReused(t *testing.T) {
 }
 
 func TestRelease_ClientClosed(t *testing.T) {
+	t.Parallel()
 	eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
 		require.NoError(t, h.take(t.Context()))
 		require.NoError(t, l.client.Close())
@@ -510,6 +557,7 @@ func TestRelease_ClientClosed(t *testing.T) {
 }
 
 func TestHandle_NilArguments(t *testing.T) {
+	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 		var nilCtx context.Context
 		requireOurPanic(t, func() { h.take(nilCtx) })
@@ -527,6 +575,7 @@ func TestHandle_NilArguments(t *testing.T) {
 }
 
 func TestHandle_WithoutSession(t *testing.T) {
+	t.Parallel()
 	for _, k := range reentrantKinds {
 		t.Run(k.name, func(t *testing.T) {
 			require.PanicsWithValue(t, "concurrency: nil session", func() { k.handle(nil, "name") })
@@ -541,6 +590,7 @@ func TestHandle_WithoutSession(t *testing.T) {
 }
 
 func TestHandle_ZeroValue(t *testing.T) {
+	t.Parallel()
 	var (
 		mutex    concurrency.Mutex
 		election concurrency.Election
@@ -563,6 +613,7 @@ func TestHandle_ZeroValue(t *testing.T) {
 }
 
 func TestHandle_KeyFormat(t *testing.T) {
+	t.Parallel()
 	eachLock(t, upstreamKinds, func(t *testing.T, l *lockTest, _ holder) {
 		for _, name := range []string{"name", "", "ends/"} {
 			h := l.kind.handle(l.session, name)

@@ -27,6 +27,7 @@ func panicOf(tb testing.TB, call func()) (err error) {
 }
 
 func TestLocker_ExcludesOtherSessions(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		ctx := t.Context()
 		lock := concurrency.NewLocker(l.session, l.name)
@@ -43,6 +44,7 @@ func TestLocker_ExcludesOtherSessions(t *testing.T) {
 }
 
 func TestLocker_ExcludesSiblings(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		one, two := concurrency.NewLocker(l.session, l.name), concurrency.NewLocker(l.session, l.name)
 		one.Lock()
@@ -101,6 +103,7 @@ func TestLocker_FailedUnlock(t *testing.T) {
 }
 
 func TestLocker_UnlockAfterLoss(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		lock := concurrency.NewLocker(l.session, l.name)
 		lock.Lock()

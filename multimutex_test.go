@@ -105,6 +105,7 @@ func TestMultiMutexCalls(t *testing.T) {
 
 // A MultiMutex owns when it owns in all queues, whichever becomes free last.
 func TestMultiMutex_WaitsInAllQueues(t *testing.T) {
+	t.Parallel()
 	for _, order := range [][]string{{"a", "b", "c"}, {"c", "b", "a"}, {"b", "c", "a"}} {
 		t.Run(fmt.Sprint(order), func(t *testing.T) {
 			virtualLockTest(t, func(t *testing.T, l *lockTest) {
@@ -130,6 +131,7 @@ func TestMultiMutex_WaitsInAllQueues(t *testing.T) {
 }
 
 func TestMultiMutex_NoDeadlockInAnyOrder(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		inside := map[string]*sync.Mutex{"a": {}, "b": {}, "c": {}, "d": {}}
 		var calls []*etcdtest.Call
@@ -270,6 +272,7 @@ func TestMultiMutex_TooManyNames(t *testing.T) {
 
 // A name may be below another one. Its keys are in the queue of the other, too.
 func TestMultiMutex_NestedNames(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		ctx := t.Context()
 		names := []string{l.name, l.name + "/b", l.name + "/b/c"}
@@ -302,6 +305,7 @@ func TestMultiMutex_Names(t *testing.T) {
 }
 
 func TestMultiMutex_KeepsItsPlaceInFreeQueues(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		ctx, a, m := t.Context(), l.one(t, "a"), l.multi("a", "b")
 		require.NoError(t, a.Lock(ctx))

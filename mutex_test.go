@@ -113,6 +113,7 @@ func TestLockBehindOneHolderOnAQuietStore(t *testing.T) {
 
 // A wait costs one more call on a store that is written to meanwhile.
 func TestMutex_WaitOnBusyStore(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		ctx := t.Context()
 		held := l.held(t)
@@ -146,6 +147,7 @@ func TestMutex_LeaseLostBeforeResponse(t *testing.T) {
 }
 
 func TestMutex_OrphanedWaitEndsWithClient(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		l.held(t)
 		l.session.Orphan()

@@ -17,6 +17,7 @@ import (
 )
 
 func TestCtx_NotHeld(t *testing.T) {
+	t.Parallel()
 	eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
 		has := func(when string) {
 			require.Error(t, h.Ctx().Err(), when)
@@ -42,6 +43,7 @@ func TestCtx_NotHeld(t *testing.T) {
 }
 
 func TestCtx_Lifetime(t *testing.T) {
+	t.Parallel()
 	t.Run("while it is owned, one for all who ask", func(t *testing.T) {
 		eachLock(t, reentrantKinds, func(t *testing.T, l *lockTest, h holder) {
 			require.NoError(t, h.take(t.Context()))
@@ -85,6 +87,7 @@ func TestCtx_Lifetime(t *testing.T) {
 }
 
 func TestCtx_Causes(t *testing.T) {
+	t.Parallel()
 	type loss struct {
 		how   string
 		lose  func(t *testing.T, l *lockTest, h holder)
@@ -131,6 +134,7 @@ func TestCtx_Causes(t *testing.T) {
 }
 
 func TestCtx_DeletionBeforeWatch(t *testing.T) {
+	t.Parallel()
 	eachLock(t, upstreamKinds, func(t *testing.T, l *lockTest, h holder) {
 		require.NoError(t, h.take(t.Context()))
 		held := l.faults.Hold(fault.Watch, 1)
@@ -144,6 +148,7 @@ func TestCtx_DeletionBeforeWatch(t *testing.T) {
 }
 
 func TestCtx_BrokenWatches(t *testing.T) {
+	t.Parallel()
 	eachLock(t, upstreamKinds, func(t *testing.T, l *lockTest, h holder) {
 		require.NoError(t, h.take(t.Context()))
 		l.faults.BrokenWatch(1, rpctypes.ErrCompacted)
@@ -161,6 +166,7 @@ func TestCtx_BrokenWatches(t *testing.T) {
 
 // The same key put again is another ticket.
 func TestCtx_KeyPutAgain(t *testing.T) {
+	t.Parallel()
 	eachLock(t, upstreamKinds, func(t *testing.T, l *lockTest, h holder) {
 		require.NoError(t, h.take(t.Context()))
 		broken := l.faults.BreakWatch(1, nil)
@@ -180,6 +186,7 @@ func TestCtx_KeyPutAgain(t *testing.T) {
 }
 
 func TestCtx_FailedRead(t *testing.T) {
+	t.Parallel()
 	eachLock(t, upstreamKinds, func(t *testing.T, l *lockTest, h holder) {
 		require.NoError(t, h.take(t.Context()))
 		l.faults.Refuse(fault.Get, 2, codes.Unavailable, "away")
@@ -244,6 +251,7 @@ func TestCtx_CompactionBeforeWatch(t *testing.T) {
 
 // Others may ask for them on the same client.
 func TestCtx_ProgressNotifications(t *testing.T) {
+	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 		require.NoError(t, h.take(t.Context()))
 		ctx := h.Ctx()
@@ -273,6 +281,7 @@ func TestCtx_ProgressNotifications(t *testing.T) {
 }
 
 func TestCtx_CanceledBeforeDeletion(t *testing.T) {
+	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 		require.NoError(t, h.take(t.Context()))
 		ctx := h.Ctx()
@@ -288,6 +297,7 @@ func TestCtx_CanceledBeforeDeletion(t *testing.T) {
 }
 
 func TestCtx_FirstUsedDuringRelease(t *testing.T) {
+	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 		require.NoError(t, h.take(t.Context()))
 		sent := l.faults.Hold(fault.Txn, 1)
@@ -302,6 +312,7 @@ func TestCtx_FirstUsedDuringRelease(t *testing.T) {
 }
 
 func TestCtx_CanceledRelease(t *testing.T) {
+	t.Parallel()
 	eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
 		require.NoError(t, h.take(t.Context()))
 		ctx := h.Ctx()
@@ -404,6 +415,7 @@ func TestCtx_PermissionDenied(t *testing.T) {
 
 // What a handle says of itself once its ownership is over and this process knows it.
 func TestHandle_ReportsLoss(t *testing.T) {
+	t.Parallel()
 	for how, lose := range map[string]func(t *testing.T, l *lockTest, h holder){
 		"its key was deleted, which Ctx has noticed": func(t *testing.T, l *lockTest, h holder) {
 			ctx := h.Ctx()

@@ -84,6 +84,7 @@ func (l *lockTest) farBack(tb testing.TB) (locks []*concurrency.Mutex, calls []*
 
 // The last of three has read the queue again. It makes no call when the others leave.
 func TestQueue_NearHeadNeedsNoRead(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		ctx := t.Context()
 		first, second := l.held(t), l.rival(t)
@@ -105,6 +106,7 @@ func TestQueue_NearHeadNeedsNoRead(t *testing.T) {
 
 // A waiter far back makes one more call when it comes near. Before that it gets no events of releases.
 func TestQueue_FarBack(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		locks, calls, last := l.farBack(t)
 		for n, m := range locks {
@@ -124,6 +126,7 @@ func TestQueue_FarBack(t *testing.T) {
 }
 
 func TestQueue_FarBackKeyDeleted(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		_, _, last := l.farBack(t)
 		keys := etcdtest.WaitKeys(t, l.outside, l.name+"/", 21)
@@ -135,6 +138,7 @@ func TestQueue_FarBackKeyDeleted(t *testing.T) {
 // The tickets between may go in any order. Who is far back and comes near by that is no worse
 // off than before.
 func TestQueue_FarBackShrinks(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		locks, _, last := l.farBack(t)
 		keys := etcdtest.WaitKeys(t, l.outside, l.name+"/", 21)
@@ -232,6 +236,7 @@ func (k *keyed) Watch(ctx context.Context, key string, opts ...clientv3.OpOption
 // Ten waits in quick succession, and the contexts of their ownerships, take one watch of the
 // line, or few on a machine that is busy elsewhere: not one each.
 func TestQueue_WaitsShareWatch(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		rival := l.held(t)
 		k := &keyed{Watcher: l.client.Watcher, key: l.name + "/"}
@@ -325,6 +330,7 @@ func watching() (n int) {
 // A watch that lags reports that the session owns after the lease has expired. An orphaned session has no
 // deadline by which it would know that.
 func TestQueue_OrphanTrustsNoWatch(t *testing.T) {
+	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, _ := remote(b)
 		outside, _ := b.Client("outside")

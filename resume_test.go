@@ -101,6 +101,7 @@ func TestResumeMutex_FutureRevision(t *testing.T) {
 }
 
 func TestResumeElection(t *testing.T) {
+	t.Parallel()
 	requireOurPanic(t, func() { concurrency.ResumeElection(nil, "name", "name/1", 1) })
 	t.Run("leads already, and makes no call", func(t *testing.T) {
 		virtualElectionTest(t, func(t *testing.T, b *electionFixture) {
@@ -238,6 +239,7 @@ func TestResumeElection_SurvivesFailedCampaign(t *testing.T) {
 // A process that continues with the lease of its former self finds the keys of that. It takes them over or deletes
 // them, because nobody else would.
 func TestInheritedKeys_DoNotBlockTheirHeir(t *testing.T) {
+	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, _ := remote(b)
 		ctx := t.Context()
@@ -273,6 +275,7 @@ func TestInheritedKeys_DoNotBlockTheirHeir(t *testing.T) {
 
 // Another session on the lease, of the same process, takes nothing from handles that are in use.
 func TestInheritedKeys_InUseAreKept(t *testing.T) {
+	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, _ := remote(b)
 		other, _ := b.Client("other")

@@ -93,6 +93,7 @@ func TestRWMutexCalls(t *testing.T) {
 // Readers that wait behind one writer come in together, with one read each. It takes them no
 // longer than it takes one.
 func TestRWMutex_ReadersEnterTogether(t *testing.T) {
+	t.Parallel()
 	trip := 10 * time.Millisecond
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, n := remote(b)
@@ -137,6 +138,7 @@ func TestRWMutex_ReadersEnterTogether(t *testing.T) {
 }
 
 func TestRWMutex_Order(t *testing.T) {
+	t.Parallel()
 	t.Run("first come, first served", func(t *testing.T) {
 		virtualLockTest(t, func(t *testing.T, l *lockTest) {
 			ctx := t.Context()

@@ -19,6 +19,7 @@ import (
 )
 
 func TestSemaphore_LimitsHolders(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		ctx := t.Context()
 		a, b, c := l.permit(2), concurrency.NewSemaphore(session(t, l.outside), l.name, 2), l.permit(2)
@@ -97,6 +98,7 @@ func TestSemaphoreCalls(t *testing.T) {
 }
 
 func TestSemaphore_Order(t *testing.T) {
+	t.Parallel()
 	t.Run("first come, first served", func(t *testing.T) {
 		virtualLockTest(t, func(t *testing.T, l *lockTest) {
 			ctx := t.Context()
@@ -164,6 +166,7 @@ func TestSemaphore_Order(t *testing.T) {
 
 // A waiter far back gets a permit although one holder never releases its own.
 func TestSemaphore_FarBack(t *testing.T) {
+	t.Parallel()
 	const n, ahead = 2, 24
 	// The first two own at first. Of those ahead, the fourth from behind is where a waiter for a
 	// Mutex would begin to follow.
@@ -204,6 +207,7 @@ func TestSemaphore_TryAcquireLosesRace(t *testing.T) {
 }
 
 func TestSemaphore_LostResponsesForLastPermit(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		require.NoError(t, l.permit(2).Acquire(t.Context()))
 		s := l.permit(2)
@@ -224,6 +228,7 @@ func TestSemaphore_InvalidPermits(t *testing.T) {
 }
 
 func TestSemaphore_Do(t *testing.T) {
+	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		began := time.Now()
 		var wg sync.WaitGroup
@@ -253,6 +258,7 @@ func TestSemaphore_MaxIntPermits(t *testing.T) {
 
 // Concurrent callers of TryAcquire need no more calls than callers one at a time, as long as permits are left.
 func TestSemaphore_ConcurrentTryAcquire(t *testing.T) {
+	t.Parallel()
 	const callers = 40
 	c := etcdtest.New(t).Client(t)
 	s, faults := session(t, c), fault.Wrap(c)
