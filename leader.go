@@ -1,11 +1,11 @@
 package concurrency
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"reflect"
 	"sync"
-	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
@@ -13,15 +13,16 @@ import (
 	"example.com/etcd/concurrency/internal/retry"
 )
 
-// LeaderOption configures [RunLeader], which takes all options of sessions and [WithLeaders].
+// LeaderOption configures [RunLeader], which takes all session options, [WithLeaders] and
+// [WithStatus].
 type LeaderOption = SessionOption
 
-// WithLeaders makes [RunLeader] call f with the present leader and after every change, whichever process
-// leads, as [LeadersOf] yields them. f is called with the zero [Leader] if there is none. Calls never
-// overlap, but run beside the work. RunLeader waits for the last one before it returns. If reading the
-// election is not permitted, f is not called any more. WithLeaders panics if f is nil.
+// WithLeaders makes [RunLeader] call f with the current leader and after every change, whichever
+// process leads, as [LeadersOf] yields them. f is called with the zero [Leader] if there is none.
+// The calls run one at a time, concurrently with the work, and RunLeader waits for the last one
+// before it returns. They stop if the client may not read the election.
 //
-// [NewSession] returns an error if it is given this option.
+// WithLeaders panics if f is nil. [NewSession] returns an error if it is given this option.
 func WithLeaders(f func(Leader)) LeaderOption {
 	if f == nil {
 		panic("concurrency: nil function")
@@ -29,27 +30,31 @@ func WithLeaders(f func(Leader)) LeaderOption {
 	return func(o *sessionOptions) { o.leaders = f }
 }
 
-// RunLeader runs work whenever it leads the election with the name prefix. It opens a session with opts,
-// campaigns with value, and calls work with a context that ends with ctx and with the leadership. If
-// work has a second parameter, it receives the election, for its token, its guard, its session and to
-// proclaim other values.
+// RunLeader runs work whenever it leads the election named prefix. It opens a session with opts,
+// campaigns with value, and calls work with a context that is canceled when ctx is done or the
+// leadership ends. If work has a second parameter, it receives the [Election], which provides the
+// fencing token, the guard for writes, and the session.
 //
-// The leadership ends when the session is lost, when the key is deleted, or when work resigns. RunLeader
-// then waits for work to return and starts again with a new session, after a pause that grows while it
-// does not become leader. It never runs work twice at once. It resigns only after work has returned, and
-// the next candidate then leads at once.
+// The leadership ends when the session is lost, the key is deleted, or work resigns. RunLeader then
+// waits for work to return and campaigns again with a new session, with backoff if that fails. It
+// never runs work twice at once. It resigns only after work has returned, and the next candidate
+// then leads immediately.
 //
 // RunLeader returns
 //
-//   - nil when work returned nil while it led;
-//   - work's error, unless it only reports the loss of the leadership. That is the case after a loss if
-//     the error matches the cause of work's context or [context.Canceled];
-//   - ctx's error when ctx has ended, and [context.Canceled] when the client was closed;
-//   - a permanent error of etcd with which the session or the campaign failed, or the error of an
-//     invalid option.
+//   - nil if work returned nil while it led;
+//   - work's error, unless the leadership was lost and the error is a consequence of that:
+//     [context.Canceled], the cause of work's context, [ErrGuardFailed], [ErrElectionNotLeader],
+//     [ErrSessionExpired] or rpctypes.ErrLeaseNotFound, or an error that wraps one of them;
+//   - the error of ctx, or of the context given with [WithContext], once that context is done;
+//   - [context.Canceled] if the client was closed;
+//   - an error if an option is invalid, or if etcd rejects the session or the campaign and retrying
+//     would not help.
 //
-// After the end of ctx it waits for work, and then for the servers for a second at most. What they have
-// not answered by then ends with the lease. If work panics, RunLeader resigns before the panic continues.
+// Once ctx is done, RunLeader waits for work to return, and then for at most a second while it
+// leaves the election. If etcd does not respond in that time, the key expires with the lease. If
+// work panics, RunLeader resigns before the panic continues.
+//
 // RunLeader panics if client, work or an option is nil.
 func RunLeader[Work ~func(context.Context) error | ~func(context.Context, *Election) error](
 	ctx context.Context, client *v3.Client, prefix, value string, work Work, opts ...LeaderOption,
@@ -62,19 +67,31 @@ func RunLeader[Work ~func(context.Context) error | ~func(context.Context, *Elect
 	if c.options.leaders != nil {
 		defer reportLeaders(ctx, client, prefix, c.options.leaders)()
 	}
-	for n := 0; ; n++ {
-		led, again, err := c.run(ctx)
-		switch {
-		case !again:
+	if status := c.options.status; status != nil {
+		status.start()
+		defer status.stop()
+		defer reportLeaders(ctx, client, prefix, status.observe)()
+		WithTrace(&Trace{Joined: func(LineEvent) { status.joined() }})(&c.options)
+	}
+	// A session whose context is done keeps its lease, so its campaign has to be canceled as well.
+	running, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(c.options.ctx, func() { cancel(context.Cause(c.options.ctx)) })()
+	for failures := 0; ; failures++ {
+		if err := cmp.Or(ctx.Err(), c.options.ctx.Err()); err != nil {
 			return err
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case client.Ctx().Err() != nil:
-			return context.Canceled
-		case led:
-			n = 0
 		}
-		retry.Pause(ctx, n)
+		if client.Ctx().Err() != nil {
+			return context.Canceled
+		}
+		led, again, err := c.run(running)
+		if !again {
+			return err
+		}
+		if led {
+			failures = 0
+		}
+		retry.Pause(running, failures)
 	}
 }
 
@@ -118,53 +135,54 @@ type candidacy struct {
 	options       sessionOptions
 }
 
-// run opens a session and campaigns and works with it. It reports whether work was called, and whether
-// RunLeader starts again. Otherwise RunLeader returns err.
+// run opens a session, campaigns and calls work. It reports whether work was called, and whether
+// RunLeader should campaign again unless it has been stopped. Otherwise RunLeader returns err.
 func (c candidacy) run(ctx context.Context) (led, again bool, err error) {
-	if err := ctx.Err(); err != nil {
-		return false, false, err
-	}
-	o := c.options
-	// Only a context given with WithContext ends before the client is closed. RunLeader checks the client.
-	if err := o.ctx.Err(); err != nil && o.ctx != c.client.Ctx() {
-		return false, false, err
-	}
-	// Opening the session ends with ctx. The session itself continues until work has returned and the
-	// leader has resigned.
-	opening, opened := context.WithCancel(ctx)
-	defer context.AfterFunc(o.ctx, opened)()
-	var cancel context.CancelFunc
-	o.ctx, cancel = context.WithCancel(o.ctx)
-	defer cancel()
-	s, err := open(opening, c.client, o)
-	opened()
+	status := c.options.status
+	// ctx bounds only the opening. The session is needed until the leader has resigned.
+	s, err := open(ctx, c.client, c.options)
 	if err != nil {
-		return false, retry.Transient(err), err
+		status.ended(err)
+		return false, ctx.Err() != nil || retry.Transient(err), err
 	}
-	defer func() {
-		// The campaign's clean-up may have taken cleanUpWait already, and RunLeader returns within a second of
-		// the end of ctx.
-		time.AfterFunc(cleanUpWait*3/4, cancel)
-		_ = s.Close() // without an answer, the lease expires
-	}()
-	// If the context given with WithContext ends during the campaign, the session ends but keeps its lease.
-	// Closing the lease ends the campaign.
-	detach := context.AfterFunc(s.ctx, func() { s.lease.finish(closed) })
-	defer detach()
-	var result error
-	var lost bool
+	defer func() { c.closeSession(s, led) }()
+	status.opened(s)
+
+	var result, cause error
 	e := NewElection(s, c.prefix)
 	err = e.Lead(ctx, c.value, func(ctx context.Context) error {
-		detach() // from here on, the lease is needed to resign
 		led = true
+		status.elected(ctx, Leader{e.Key(), e.Rev(), c.value, e.Header().GetRevision()})
 		result = c.work(ctx, e)
-		cause := context.Cause(ctx)
-		lost = cause != nil && (result == nil || isLoss(result, cause) || errors.Is(result, context.Canceled))
-		return nil // Lead would join its own errors to the result
+		cause = context.Cause(ctx)
+		return nil // so that err is only about the leadership
 	})
-	if led {
-		return true, lost, result // errors of the resignation don't matter, because the lease ends too
+	status.ended(err)
+	if !led {
+		return false, ctx.Err() != nil || isDeposed(err) || retry.Transient(err), err
 	}
-	lost = errors.Is(err, ErrSessionExpired) || errors.Is(err, rpctypes.ErrLeaseNotFound)
-	return false, lost || retry.Transient(err), err
+	interrupted := cause != nil && (result == nil || isLoss(result, cause) || errors.Is(result, context.Canceled))
+	// etcd may reject a write before the watch has reported the loss. The resignation then finds the
+	// key gone, which tells this case from a guard that has failed for another reason.
+	rejected := isDeposed(err) && (isDeposed(result) || errors.Is(result, ErrGuardFailed))
+	return true, interrupted || rejected, result
+}
+
+// closeSession closes s. If etcd does not respond quickly, the lease is left to expire.
+func (c candidacy) closeSession(s *Session, led bool) {
+	// Lead may already have spent cleanUpWait of the second in which RunLeader has to return.
+	ctx, cancel := context.WithTimeout(context.Background(), cleanUpWait*3/4)
+	defer cancel()
+	err := s.CloseContext(ctx)
+	// Close keeps the lease if the session's context is done. A canceled campaign may still be in
+	// flight and create its key, so revoke the lease unless the program may have keys on it.
+	if err != nil && c.options.ctx.Err() != nil && !led && c.options.leaseID == v3.NoLease {
+		_, _ = c.client.Revoke(ctx, s.Lease())
+	}
+}
+
+// isDeposed reports whether err says that a candidate no longer has its key.
+func isDeposed(err error) bool {
+	return errors.Is(err, ErrSessionExpired) || errors.Is(err, ErrElectionNotLeader) ||
+		errors.Is(err, rpctypes.ErrLeaseNotFound)
 }

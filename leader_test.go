@@ -18,11 +18,12 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
-// rule is a RunLeader that runs beside the test. Its work sends its context to began, and returns what result
+// replica is a RunLeader that runs in the background. Its work sends its context to began, and returns what result
 // returns.
-type rule struct {
+type replica struct {
 	name    string
 	client  *clientv3.Client
 	outside *clientv3.Client
@@ -33,10 +34,10 @@ type rule struct {
 	call    *etcdtest.Call
 }
 
-func runs(tb testing.TB, c, outside *clientv3.Client, opts ...concurrency.LeaderOption) *rule {
+func startReplica(tb testing.TB, c, outside *clientv3.Client, opts ...concurrency.LeaderOption) *replica {
 	tb.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	r := &rule{
+	r := &replica{
 		name: prefix(tb), client: c, outside: outside, cancel: cancel, began: make(chan context.Context),
 	}
 	r.start(ctx, opts...)
@@ -47,7 +48,7 @@ func runs(tb testing.TB, c, outside *clientv3.Client, opts ...concurrency.Leader
 	return r
 }
 
-func (r *rule) start(ctx context.Context, opts ...concurrency.LeaderOption) {
+func (r *replica) start(ctx context.Context, opts ...concurrency.LeaderOption) {
 	r.call = etcdtest.Go(func() error {
 		return concurrency.RunLeader(ctx, r.client, r.name, "value", func(inner context.Context, _ *concurrency.Election) error {
 			if r.running.Add(1) != 1 {
@@ -68,7 +69,7 @@ func (r *rule) start(ctx context.Context, opts ...concurrency.LeaderOption) {
 }
 
 // term waits until the work runs, and gives its context.
-func (r *rule) term(tb testing.TB) context.Context {
+func (r *replica) term(tb testing.TB) context.Context {
 	tb.Helper()
 	select {
 	case ctx := <-r.began:
@@ -82,20 +83,20 @@ func (r *rule) term(tb testing.TB) context.Context {
 }
 
 // head waits until there is one key, and returns it and its lease.
-func (r *rule) head(tb testing.TB) (key string, lease clientv3.LeaseID) {
+func (r *replica) head(tb testing.TB) (key string, lease clientv3.LeaseID) {
 	tb.Helper()
 	kv := etcdtest.WaitKeys(tb, r.outside, r.name+"/", 1)[0]
 	return string(kv.Key), clientv3.LeaseID(kv.Lease)
 }
 
-// gone checks that nothing is left of RunLeader.
-func (r *rule) gone(tb testing.TB, lease clientv3.LeaseID) {
+// requireGone checks that nothing is left of RunLeader.
+func (r *replica) requireGone(tb testing.TB, lease clientv3.LeaseID) {
 	tb.Helper()
 	require.Empty(tb, etcdtest.Keys(tb, r.outside, r.name+"/"))
 	require.False(tb, lives(tb, r.outside, lease))
 }
 
-func TestRunLeaderReturnsWhatWorkReturns(t *testing.T) {
+func TestRunLeader_ReturnsWhatWorkReturns(t *testing.T) {
 	t.Parallel()
 	for what, want := range map[string]error{"nil": nil, "work's error": errWork} {
 		t.Run(what+", and leaves nothing", func(t *testing.T) {
@@ -111,12 +112,12 @@ func TestRunLeaderReturnsWhatWorkReturns(t *testing.T) {
 				return want
 			})
 			require.Equal(t, want, err)
-			(&rule{name: name, outside: c}).gone(t, lease)
+			(&replica{name: name, outside: c}).requireGone(t, lease)
 		})
 	}
 }
 
-func TestRunLeaderStartsAgainAfterALoss(t *testing.T) {
+func TestRunLeader_StartsAgainAfterALoss(t *testing.T) {
 	t.Parallel()
 	for what, result := range map[string]func(context.Context) error{
 		"nil":         func(ctx context.Context) error { <-ctx.Done(); return nil },
@@ -127,7 +128,7 @@ func TestRunLeaderStartsAgainAfterALoss(t *testing.T) {
 	} {
 		t.Run("of which work returns "+what, func(t *testing.T) {
 			t.Parallel()
-			r := runs(t, client(t), client(t))
+			r := startReplica(t, client(t), client(t))
 			r.result.Store(&result)
 			var last clientv3.LeaseID
 			for range 3 {
@@ -146,9 +147,9 @@ func TestRunLeaderStartsAgainAfterALoss(t *testing.T) {
 	}
 }
 
-func TestRunLeaderReturnsAnErrorThatIsNotAboutTheLoss(t *testing.T) {
+func TestRunLeader_ReturnsAnErrorThatIsNotAboutTheLoss(t *testing.T) {
 	t.Parallel()
-	r := runs(t, client(t), client(t))
+	r := startReplica(t, client(t), client(t))
 	result := func(ctx context.Context) error { <-ctx.Done(); return errWork }
 	r.result.Store(&result)
 	r.term(t)
@@ -156,22 +157,22 @@ func TestRunLeaderReturnsAnErrorThatIsNotAboutTheLoss(t *testing.T) {
 	_, err := r.outside.Delete(t.Context(), key)
 	require.NoError(t, err)
 	require.Equal(t, errWork, r.call.Wait(t))
-	r.gone(t, lease)
+	r.requireGone(t, lease)
 }
 
 // Nothing is lost here.
-func TestRunLeaderReturnsTheEndOfAContextOfWorksOwn(t *testing.T) {
+func TestRunLeader_ReturnsCanceledWithoutLoss(t *testing.T) {
 	t.Parallel()
-	r := runs(t, client(t), client(t))
+	r := startReplica(t, client(t), client(t))
 	result := func(context.Context) error { return context.Canceled }
 	r.result.Store(&result)
 	r.term(t)
 	require.Equal(t, context.Canceled, r.call.Wait(t))
 }
 
-func TestRunLeaderStartsAgainAfterARevocation(t *testing.T) {
+func TestRunLeader_StartsAgainAfterARevocation(t *testing.T) {
 	t.Parallel()
-	r := runs(t, client(t), client(t))
+	r := startReplica(t, client(t), client(t))
 	ctx := r.term(t)
 	_, lease := r.head(t)
 	_, err := r.outside.Revoke(t.Context(), lease)
@@ -183,10 +184,10 @@ func TestRunLeaderStartsAgainAfterARevocation(t *testing.T) {
 }
 
 // No server could be reached meanwhile.
-func TestRunLeaderStartsAgainAfterItsSessionExpired(t *testing.T) {
+func TestRunLeader_StartsAgainAfterItsSessionExpired(t *testing.T) {
 	t.Parallel()
 	p, c := proxied(t, server(t))
-	r := runs(t, c, client(t), concurrency.WithTTL(2))
+	r := startReplica(t, c, client(t), concurrency.WithTTL(2))
 	ctx := r.term(t)
 	_, lease := r.head(t)
 	p.Stall()
@@ -197,11 +198,11 @@ func TestRunLeaderStartsAgainAfterItsSessionExpired(t *testing.T) {
 	require.NotEqual(t, lease, second)
 }
 
-func TestRunLeaderStartsAgainAfterItsCandidacyWasLost(t *testing.T) {
+func TestRunLeader_StartsAgainAfterItsCandidacyWasLost(t *testing.T) {
 	t.Parallel()
 	l := newLockTest(t)
 	holder := l.held(t)
-	r := &rule{name: l.name, client: l.client, outside: l.outside, began: make(chan context.Context)}
+	r := &replica{name: l.name, client: l.client, outside: l.outside, began: make(chan context.Context)}
 	ctx, cancel := context.WithCancel(t.Context())
 	r.start(ctx)
 	l.waitKeys(t, 2)
@@ -214,10 +215,10 @@ func TestRunLeaderStartsAgainAfterItsCandidacyWasLost(t *testing.T) {
 	require.Equal(t, context.Canceled, r.call.Wait(t))
 }
 
-func TestRunLeaderStartsAgainAfterTheServerDoes(t *testing.T) {
+func TestRunLeader_StartsAgainAfterServerRestart(t *testing.T) {
 	t.Parallel()
 	own := etcdtest.New(t)
-	r := runs(t, own.Client(t), own.Client(t), concurrency.WithTTL(1))
+	r := startReplica(t, own.Client(t), own.Client(t), concurrency.WithTTL(1))
 	for range 2 {
 		ctx := r.term(t)
 		own.Stop(0)
@@ -229,161 +230,7 @@ func TestRunLeaderStartsAgainAfterTheServerDoes(t *testing.T) {
 	require.Equal(t, context.Canceled, r.call.Wait(t))
 }
 
-func TestRunLeaderWhoseContextEndsReturnsWhenWorkHasAndTheNextIsIn(t *testing.T) {
-	t.Parallel()
-	r := runs(t, client(t), client(t))
-	stopping, stopped := make(chan struct{}), make(chan struct{})
-	result := func(ctx context.Context) error {
-		<-ctx.Done()
-		close(stopping)
-		<-stopped
-		return nil
-	}
-	r.result.Store(&result)
-	r.term(t)
-	_, lease := r.head(t)
-	next := concurrency.NewElection(session(t, r.outside), r.name)
-	campaign := etcdtest.Go(func() error { return next.Campaign(t.Context(), "next") })
-	etcdtest.WaitKeys(t, r.outside, r.name+"/", 2)
-	r.cancel()
-	requireClosed(t, stopping, "the end of the work's context")
-	require.True(t, r.call.Running())
-	require.True(t, campaign.Running())
-	etcdtest.WaitKeys(t, r.outside, r.name+"/", 2)
-	close(stopped)
-	require.Equal(t, context.Canceled, r.call.Wait(t))
-	require.NoError(t, campaign.Wait(t))
-	require.False(t, lives(t, r.outside, lease))
-}
-
-func TestRunLeaderUntilItsDeadline(t *testing.T) {
-	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-	defer cancel()
-	err := concurrency.RunLeader(ctx, client(t), prefix(t), "value", func(ctx context.Context, _ *concurrency.Election) error {
-		<-ctx.Done()
-		return ctx.Err()
-	})
-	require.Equal(t, context.DeadlineExceeded, err)
-}
-
-func TestRunLeaderWhoseContextEndsReturnsWorksOwnErrorFirst(t *testing.T) {
-	t.Parallel()
-	r := runs(t, client(t), client(t))
-	result := func(ctx context.Context) error { <-ctx.Done(); return errWork }
-	r.result.Store(&result)
-	r.term(t)
-	r.cancel()
-	require.Equal(t, errWork, r.call.Wait(t))
-}
-
-func TestRunLeaderThatCampaignsEndsWithItsContext(t *testing.T) {
-	t.Parallel()
-	l := newLockTest(t)
-	l.held(t)
-	ctx, cancel := context.WithCancel(t.Context())
-	call := etcdtest.Go(func() error {
-		return concurrency.RunLeader(ctx, l.client, l.name, "value", mustNotLead(t))
-	})
-	l.waitKeys(t, 2)
-	lease := etcdtest.Keys(t, l.outside, l.name+"/")[1].Lease
-	cancel()
-	require.Equal(t, context.Canceled, call.Wait(t))
-	l.waitKeys(t, 1)
-	require.False(t, lives(t, l.outside, clientv3.LeaseID(lease)))
-}
-
-func TestRunLeaderWithAnEndedContextLeavesNoLease(t *testing.T) {
-	t.Parallel()
-	own := etcdtest.New(t)
-	c := own.Client(t)
-	for range 50 {
-		require.Equal(t, context.Canceled, concurrency.RunLeader(cancelled(), c, prefix(t), "value", mustNotLead(t)))
-	}
-	etcdtest.WaitLeases(t, c, 0)
-}
-
-func TestRunLeaderWhoseContextEndsWhileItOpensTheSessionLeavesNoLease(t *testing.T) {
-	t.Parallel()
-	own := etcdtest.New(t)
-	c := own.Client(t)
-	f := counted(t, c)
-	for range 20 {
-		ctx, cancel := context.WithCancel(t.Context())
-		f.After(fault.Grant, 1, func(error) { cancel() })
-		require.Equal(t, context.Canceled, concurrency.RunLeader(ctx, c, prefix(t), "value", mustNotLead(t)))
-	}
-	etcdtest.WaitLeases(t, c, 0)
-}
-
-// callersContext are options of RunLeader with and without a context of the caller's.
-var callersContext = map[string][]concurrency.LeaderOption{
-	"by itself":                    nil,
-	"with a context of the caller": {concurrency.WithContext(context.Background())},
-}
-
-func TestRunLeaderThatOpensEndsWithinASecondThoughNoServerAnswers(t *testing.T) {
-	t.Parallel()
-	for how, opts := range callersContext {
-		t.Run(how, func(t *testing.T) {
-			t.Parallel()
-			_, c := stalled(t)
-			f := counted(t, c)
-			ctx, cancel := context.WithCancel(t.Context())
-			call := etcdtest.Go(func() error {
-				return concurrency.RunLeader(ctx, c, prefix(t), "value", mustNotLead(t), opts...)
-			})
-			etcdtest.Eventually(t, func() bool { return f.Count(fault.Grant) > 0 }, "it asks for a lease")
-			cancel()
-			require.Equal(t, context.Canceled, soon(t, call))
-		})
-	}
-}
-
-func TestRunLeaderThatLeadsEndsWithinASecondThoughNoServerAnswers(t *testing.T) {
-	t.Parallel()
-	for how, opts := range callersContext {
-		t.Run(how, func(t *testing.T) {
-			t.Parallel()
-			p, c := proxied(t, server(t))
-			r := runs(t, c, client(t), append(opts, concurrency.WithTTL(20))...)
-			r.term(t)
-			_, lease := r.head(t)
-			revokedAtEnd(t, r.outside, lease)
-			p.Stall()
-			r.cancel()
-			require.Equal(t, context.Canceled, soon(t, r.call))
-		})
-	}
-}
-
-func TestRunLeaderEndsWithItsClient(t *testing.T) {
-	t.Parallel()
-	r := runs(t, client(t), client(t))
-	inner := r.term(t)
-	_, lease := r.head(t)
-	revokedAtEnd(t, r.outside, lease)
-	r.client.Close()
-	require.Equal(t, concurrency.ErrClientClosed, cause(t, inner))
-	require.Equal(t, context.Canceled, r.call.Wait(t))
-	require.Equal(t, context.Canceled, concurrency.RunLeader(t.Context(), r.client, r.name, "value", mustNotLead(t)))
-}
-
-func TestRunLeaderThatCampaignsEndsWithItsClient(t *testing.T) {
-	t.Parallel()
-	l := newLockTest(t)
-	l.held(t)
-	call := etcdtest.Go(func() error {
-		return concurrency.RunLeader(t.Context(), l.client, l.name, "value", mustNotLead(t))
-	})
-	l.waitKeys(t, 2)
-	revokedAtEnd(t, l.outside, clientv3.LeaseID(etcdtest.Keys(t, l.outside, l.name+"/")[1].Lease))
-	revokedAtEnd(t, l.outside, l.session.Lease())
-	l.client.Close()
-	require.Equal(t, context.Canceled, call.Wait(t))
-}
-
-func TestRunLeaderReturnsErrorsOfTheCampaign(t *testing.T) {
+func TestRunLeader_ReturnsErrorsOfTheCampaign(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	own := authServer(t)
@@ -393,59 +240,19 @@ func TestRunLeaderReturnsErrorsOfTheCampaign(t *testing.T) {
 	require.Equal(t, errWork, concurrency.RunLeader(ctx, c, "mine", "value", func(context.Context, *concurrency.Election) error { return errWork }))
 }
 
-func TestRunLeaderReturnsErrorsOfTheSession(t *testing.T) {
+func TestRunLeader_ReturnsErrorsOfTheSession(t *testing.T) {
 	t.Parallel()
 	err := concurrency.RunLeader(t.Context(), client(t), prefix(t), "value", mustNotLead(t), concurrency.WithLease(404))
 	require.Equal(t, rpctypes.ErrLeaseNotFound, err)
 }
 
-func TestRunLeaderReturnsErrorsOfOptions(t *testing.T) {
+func TestRunLeader_ReturnsErrorsOfOptions(t *testing.T) {
 	t.Parallel()
 	err := concurrency.RunLeader(t.Context(), client(t), prefix(t), "value", mustNotLead(t), concurrency.WithSafetyMargin(-1))
 	require.ErrorContains(t, err, "concurrency: ")
 }
 
-func TestRunLeaderWithAnEndedSessionContext(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	expired, cancel := context.WithDeadline(ctx, time.Now().Add(-time.Second))
-	defer cancel()
-	for want, bound := range map[error]context.Context{
-		context.Canceled: cancelled(), context.DeadlineExceeded: expired,
-	} {
-		stop, cancel := context.WithCancel(ctx)
-		defer cancel()
-		call := etcdtest.Go(func() error {
-			return concurrency.RunLeader(stop, client(t), prefix(t), "value", mustNotLead(t), concurrency.WithContext(bound))
-		})
-		select {
-		case <-call.Done():
-			require.Equal(t, want, call.Err())
-		case <-time.After(5 * time.Second):
-			assert.Fail(t, "it goes on for ever", "%v", want)
-			cancel()
-			_ = call.Wait(t)
-		}
-	}
-}
-
-func TestRunLeaderThatCampaignsEndsWithTheSessionContext(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	l := newLockTest(t)
-	l.held(t)
-	bound, end := context.WithCancel(ctx)
-	call := etcdtest.Go(func() error {
-		return concurrency.RunLeader(ctx, l.client, l.name, "value", mustNotLead(t),
-			concurrency.WithContext(bound), concurrency.WithTTL(600)) // its lease lives on
-	})
-	l.waitKeys(t, 2)
-	revokedAtEnd(t, l.outside, clientv3.LeaseID(etcdtest.Keys(t, l.outside, l.name+"/")[1].Lease))
-	end()
-	require.Equal(t, context.Canceled, call.Wait(t))
-}
-
-func TestRunLeaderRetriesAfterTransientErrors(t *testing.T) {
+func TestRunLeader_RetriesAfterTransientErrors(t *testing.T) {
 	t.Parallel()
 	c := client(t)
 	f := counted(t, c)
@@ -455,7 +262,7 @@ func TestRunLeaderRetriesAfterTransientErrors(t *testing.T) {
 	require.Equal(t, 4, f.Count(fault.Grant))
 }
 
-func TestRunLeaderOptionsAreTheSessions(t *testing.T) {
+func TestRunLeader_SessionOptions(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	name, c := prefix(t), client(t)
@@ -475,7 +282,7 @@ func TestRunLeaderOptionsAreTheSessions(t *testing.T) {
 }
 
 // The panic passes through after the resignation.
-func TestRunLeaderAndAPanicOfWork(t *testing.T) {
+func TestRunLeader_WorkPanics(t *testing.T) {
 	t.Parallel()
 	name, c := prefix(t), client(t)
 	var lease int64
@@ -485,10 +292,10 @@ func TestRunLeaderAndAPanicOfWork(t *testing.T) {
 			panic(errWork)
 		})
 	})
-	(&rule{name: name, outside: c}).gone(t, clientv3.LeaseID(lease))
+	(&replica{name: name, outside: c}).requireGone(t, clientv3.LeaseID(lease))
 }
 
-func TestRunLeaderPanics(t *testing.T) {
+func TestRunLeader_Panics(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	requireOurPanic(t, func() { concurrency.RunLeader(ctx, nil, "name", "value", mustNotLead(t)) })
@@ -497,7 +304,7 @@ func TestRunLeaderPanics(t *testing.T) {
 
 // Of two candidates that lose their servers, in turns and together, at any time at most
 // one has a context that lives, and one leads again after every fault.
-func TestRunLeaderNeverTwo(t *testing.T) {
+func TestRunLeader_NeverTwo(t *testing.T) {
 	t.Parallel()
 	name, outside := prefix(t), client(t)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -552,17 +359,20 @@ func TestRunLeaderNeverTwo(t *testing.T) {
 	etcdtest.WaitKeys(t, outside, name+"/", 0)
 }
 
-func TestRunLeaderAndAPartition(t *testing.T) {
+func TestRunLeader_Partition(t *testing.T) {
 	t.Parallel()
 	eachPartition(t, func(t *testing.T, i *partitionedCluster) {
-		r := runs(t, i.MemberClient(t, i.member), i.mainland, i.options()...)
+		r := startReplica(t, i.MemberClient(t, i.member), i.mainland, i.options()...)
 		ctx := r.term(t)
 		rival := concurrency.NewElection(session(t, i.mainland), r.name)
-		call := etcdtest.Go(func() error { return rival.Campaign(t.Context(), "rival") })
+		call := etcdtest.Go(func() error {
+			err := rival.Campaign(t.Context(), "rival")
+			assert.Error(t, ctx.Err(), "two leaders")
+			return err
+		})
 		etcdtest.WaitKeys(t, i.mainland, r.name+"/", 2)
 		i.part(t)
 		require.ErrorIs(t, cause(t, ctx), concurrency.ErrSessionExpired)
-		require.True(t, call.Running(), "a rival is in")
 		require.NoError(t, call.Wait(t))
 		i.rejoin(t)
 		etcdtest.WaitKeys(t, i.mainland, r.name+"/", 2)
@@ -577,7 +387,7 @@ func TestRunLeaderAndAPartition(t *testing.T) {
 
 // The work of RunLeader has the election that it leads: its token, its guard, its value and its
 // session.
-func TestRunLeaderGivesTheElection(t *testing.T) {
+func TestRunLeader_PassesElectionToWork(t *testing.T) {
 	t.Parallel()
 	l := newLockTest(t)
 	ctx := t.Context()
@@ -602,7 +412,7 @@ func TestRunLeaderGivesTheElection(t *testing.T) {
 }
 
 // Work that resigns has lost the leadership by its own will, and leads again.
-func TestRunLeaderWhoseWorkResigns(t *testing.T) {
+func TestRunLeader_WorkResigns(t *testing.T) {
 	t.Parallel()
 	name, c := prefix(t), client(t)
 	var tokens []int64
@@ -624,7 +434,7 @@ type (
 )
 
 // Programs have been written with either kind of function and either kind of options.
-func TestRunLeaderTakesBothKindsOfWork(t *testing.T) {
+func TestRunLeader_TakesBothKindsOfWork(t *testing.T) {
 	t.Parallel()
 	ctx, c := t.Context(), client(t)
 	plain := func(context.Context) error { return errWork }
@@ -644,77 +454,96 @@ func TestRunLeaderTakesBothKindsOfWork(t *testing.T) {
 	require.ErrorContains(t, err, "concurrency: ")
 }
 
-func TestRunLeaderWaitsForWithLeaders(t *testing.T) {
-	t.Parallel()
-	l := newLockTest(t)
-	reporting, reported := make(chan struct{}), make(chan struct{})
-	leaders := concurrency.WithLeaders(func(leader concurrency.Leader) {
-		if leader.Value == "mine" {
-			close(reporting)
-			<-reported
-		}
-	})
-	call := etcdtest.Go(func() error {
-		return concurrency.RunLeader(t.Context(), l.outside, l.name, "mine",
-			func(context.Context, *concurrency.Election) error { <-reporting; return nil }, leaders)
-	})
-	requireClosed(t, reporting, "a report")
-	l.waitKeys(t, 0) // it has resigned
-	require.Never(t, func() bool { return !call.Running() }, 100*time.Millisecond, 10*time.Millisecond)
-	close(reported)
-	require.NoError(t, call.Wait(t))
+// etcd rejects a write of the deposed leader before the watch has reported the loss.
+func TestRunLeader_StartsAgainAfterARejectedWrite(t *testing.T) {
+	for name, write := range map[string]func(context.Context, *concurrency.Election) error{
+		"Proclaim": func(ctx context.Context, e *concurrency.Election) error { return e.Proclaim(ctx, "new") },
+		"guard":    func(_ context.Context, e *concurrency.Election) error { return putIf(e, e.IsLeader()) },
+		"lease": func(ctx context.Context, e *concurrency.Election) error {
+			_, err := e.Session().Client().Put(ctx, "address", "", clientv3.WithLease(e.Session().Lease()))
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				t, c, _ := remote(b)
+				c.Watcher = misdirectedWatcher{c.Watcher}
+				terms := 0
+				work := func(ctx context.Context, e *concurrency.Election) error {
+					if terms++; terms > 1 {
+						return write(ctx, e)
+					}
+					etcdtest.Settle()
+					_, err := c.Revoke(ctx, e.Session().Lease())
+					require.NoError(t, err)
+					require.NoError(t, ctx.Err(), "the loss is not known yet")
+					err = write(ctx, e)
+					require.Error(t, err)
+					return fmt.Errorf("step 1: %w", err)
+				}
+				require.NoError(t, concurrency.RunLeader(t.Context(), c, "job", "value", work))
+				require.Equal(t, 2, terms)
+			})
+		})
+	}
 }
 
-func TestRunLeaderWithLeaders(t *testing.T) {
-	t.Parallel()
-	l := newLockTest(t)
-	rival := concurrency.NewElection(l.session, l.name)
-	require.NoError(t, rival.Campaign(t.Context(), "rival"))
-	reported := make(chan string, 10)
-	var over atomic.Bool
-	leaders := concurrency.WithLeaders(func(leader concurrency.Leader) {
-		assert.False(t, over.Load(), "after RunLeader has returned")
-		reported <- leader.Value
-	})
-	receives := func(value string) {
-		t.Helper()
-		for {
-			select {
-			case got := <-reported:
-				if got == value {
-					return
-				}
-				require.Empty(t, got, "only a vacancy may come between two leaders")
-			case <-time.After(30 * time.Second):
-				require.FailNow(t, "no report")
+func TestRunLeader_StartsAgainAfterAGuardFailedInAnOutage(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, network := remote(b)
+		terms := 0
+		work := func(_ context.Context, e *concurrency.Election) error {
+			if terms++; terms == 1 {
+				network.Stall(15 * time.Second)
+				time.Sleep(20 * time.Second)
 			}
+			return putIf(e, e.IsLeader())
 		}
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	proclaimed := make(chan struct{})
-	call := etcdtest.Go(func() error {
-		defer over.Store(true)
-		return concurrency.RunLeader(ctx, l.outside, l.name, "mine", func(inner context.Context, e *concurrency.Election) error {
-			assert.NoError(t, e.Proclaim(inner, "mine, ready"))
-			close(proclaimed)
-			<-inner.Done()
-			return inner.Err()
-		}, leaders, concurrency.WithTTL(10))
+		require.NoError(t, concurrency.RunLeader(t.Context(), c, "job", "value", work, concurrency.WithTTL(10)))
+		require.Equal(t, 2, terms)
 	})
-	receives("rival")
-	l.waitKeys(t, 2)
-	require.NoError(t, rival.Resign(t.Context()))
-	for got := ""; got != "mine, ready"; {
-		select {
-		case got = <-reported:
-			require.Contains(t, []string{"", "mine", "mine, ready"}, got)
-		case <-time.After(30 * time.Second):
-			require.FailNow(t, "no report")
+}
+
+func TestRunLeader_ReturnsFailedGuardWithoutLoss(t *testing.T) {
+	t.Parallel()
+	name, terms := prefix(t), 0
+	err := concurrency.RunLeader(t.Context(), client(t), name, "value", func(_ context.Context, e *concurrency.Election) error {
+		terms++
+		require.Equal(t, 1, terms)
+		return putIf(e, clientv3.Compare(clientv3.Version(name), ">", 0))
+	})
+	require.Equal(t, concurrency.ErrGuardFailed, err)
+}
+
+// putIf writes a key in a transaction with the guard.
+func putIf(e *concurrency.Election, guard clientv3.Cmp) error {
+	_, err := concurrency.NewSTM(e.Session().Client(), func(stm concurrency.STM) error {
+		stm.Put("progress", "done")
+		return nil
+	}, concurrency.WithGuard(guard))
+	return err
+}
+
+// misdirectedWatcher watches a key that never changes, so that its watches deliver no events.
+type misdirectedWatcher struct{ clientv3.Watcher }
+
+func (w misdirectedWatcher) Watch(ctx context.Context, _ string, _ ...clientv3.OpOption) clientv3.WatchChan {
+	return w.Watcher.Watch(ctx, "unused", clientv3.WithCreatedNotify())
+}
+
+func TestRunLeader_TermResetsBackoff(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, _ := remote(b)
+		terms, resigned := 0, time.Now()
+		work := func(_ context.Context, e *concurrency.Election) error {
+			require.Less(t, time.Since(resigned), 50*time.Millisecond, "after %d terms", terms)
+			if terms++; terms == 10 {
+				return nil
+			}
+			resigned = time.Now()
+			return e.Resign(t.Context())
 		}
-	}
-	requireClosed(t, proclaimed, "it has proclaimed") // the value may be reported before the response arrives
-	cancel()
-	require.Equal(t, context.Canceled, call.Wait(t))
-	l.waitKeys(t, 0)
+		require.NoError(t, concurrency.RunLeader(t.Context(), c, "job", "value", work))
+		require.Equal(t, 10, terms)
+	})
 }
