@@ -1,7 +1,11 @@
 package concurrency
 
 import (
+	"cmp"
 	"context"
+	"maps"
+	"slices"
+	"sort"
 	"strings"
 	"time"
 
@@ -22,7 +26,7 @@ type Line struct {
 // later versions may add fields that can't be compared.
 type Participant struct {
 	Key   string
-	Rev   int64 // create revision of the key, which Rev of its Mutex or Election returns
+	Rev   int64 // the key's create revision and fencing token; other locks may have the same one
 	Kind  ParticipantKind
 	Value string     // the identity of its session, or the value of its candidacy
 	Lease v3.LeaseID // of the key; 0 if it has none and stays until it is deleted
@@ -39,9 +43,9 @@ type Participant struct {
 type ParticipantKind string
 
 const (
-	// KindExclusive is the key of a Mutex, of a writer or of a candidate. It waits for all older keys. The
-	// key does not show which of these it is, or whether it belongs to a MultiMutex, which has to wait in
-	// several queues.
+	// KindExclusive is the key of a Mutex, a MultiMutex, a writer, a candidate, or an exclusive lock of
+	// Locks. It waits for all older keys. The key does not tell these apart, so a MultiMutex that owns
+	// in this queue may still be waiting in another.
 	KindExclusive ParticipantKind = "exclusive"
 	// KindReader is the key of a reader. It waits for older keys of other kinds, and only these are in Ahead.
 	KindReader ParticipantKind = "reader"
@@ -55,71 +59,163 @@ const (
 	KindForeign ParticipantKind = "foreign"
 )
 
-// InspectOption configures [Inspect].
+// InspectOption configures [Inspect] and [InspectPrefix].
 type InspectOption func(*inspection)
 
 type inspection struct{ leases bool }
 
-// WithLeases makes [Inspect] also read the TTL of each lease and what is left of it, with one call per lease.
+// WithLeases makes [Inspect] also read the TTL of each lease and what is left of it, with one request per lease.
 //
 // A session renews its lease after a third of the TTL. If much less than two thirds are left, its process has
 // ended or can't reach the servers.
 func WithLeases() InspectOption { return func(i *inspection) { i.leases = true } }
 
 // Inspect returns who holds the lock or leads the election with that name, and who waits, in order. It only
-// reads, and needs no session.
+// reads, and needs no session. Goroutines that wait for another goroutine of the same [Locks] or
+// [LocalMutex] have no key yet and are not included.
 //
 // etcd does not store when a lock was acquired. Programs can put the time into the value; see
 // [WithIdentity].
 //
-// Inspect makes one call, which is not retried. It returns the error of ctx or etcd, or [context.Canceled] if
-// the client is closed. It panics if ctx, client or an option is nil.
+// Inspect sends one request and adds no retries to the client's own. It returns ctx.Err() if ctx is
+// done first, [context.Canceled] if the client is closed, or the error from etcd. It panics if ctx,
+// client or an option is nil.
 func Inspect(ctx context.Context, client *v3.Client, name string, opts ...InspectOption) (Line, error) {
-	checkContext(ctx)
-	if client == nil {
-		panic("concurrency: Inspect: nil client")
-	}
-	var i inspection
-	applyOptions("Inspect", &i, opts)
-	bound, cancel := retry.UntilClosed(ctx, client)
-	defer cancel()
-	line, err := i.inspect(bound, client, name)
-	switch {
-	case err == nil:
-		return line, nil
-	case ctx.Err() != nil:
-		return Line{}, ctx.Err()
-	case client.Ctx().Err() != nil:
-		return Line{}, context.Canceled
-	}
-	return Line{}, err
-}
-
-func (i inspection) inspect(ctx context.Context, client *v3.Client, name string) (Line, error) {
-	prefix := name + "/"
-	resp, err := client.Get(ctx, prefix, v3.WithPrefix(), v3.WithSort(v3.SortByCreateRevision, v3.SortAscend))
+	lines, err := inspect(ctx, client, "Inspect", opts, func(ctx context.Context) ([]Line, error) {
+		resp, err := client.Get(ctx, name+"/", v3.WithPrefix())
+		if err != nil {
+			return nil, err
+		}
+		return []Line{newLine(name, resp.Header.Revision, resp.Kvs)}, nil
+	})
 	if err != nil {
 		return Line{}, err
 	}
-	line := Line{name, resp.Header.Revision, participants(prefix, resp.Kvs)}
-	if !i.leases {
-		return line, nil
-	}
-	leases := map[v3.LeaseID]*v3.LeaseTimeToLiveResponse{v3.NoLease: {}}
-	for n := range line.Participants {
-		p := &line.Participants[n]
-		if leases[p.Lease] == nil {
-			if leases[p.Lease], err = client.TimeToLive(ctx, p.Lease); err != nil {
-				return Line{}, err
-			}
-		}
-		// The TTL of a lease that does not exist is -1.
-		p.TTL, p.Left = seconds(leases[p.Lease].GrantedTTL), seconds(max(0, leases[p.Lease].TTL))
-	}
-	return line, nil
+	return lines[0], nil
 }
 
-// prefixOf has what the names of a kind's keys begin with, see [rule].
+// InspectPrefix is like [Inspect] for all locks and elections that are in use and whose name, followed
+// by a slash, begins with prefix. The queues are sorted by name and have the same revision.
+//
+// It reads every key with the prefix, 500 per request, and omits the values of keys that belong to no
+// lock. The participants of a [DoubleBarrier] look like the queue of a lock called NAME/waiters.
+func InspectPrefix(ctx context.Context, client *v3.Client, prefix string, opts ...InspectOption) ([]Line, error) {
+	return inspect(ctx, client, "InspectPrefix", opts, func(ctx context.Context) ([]Line, error) {
+		kvs, rev, err := scanPrefix(ctx, client, prefix)
+		if err != nil {
+			return nil, err
+		}
+		names := map[string]bool{}
+		for _, kv := range kvs {
+			// If the prefix ends within the last part of a key, the rest of that queue was not read.
+			if name, ok := lockNameOf(kv); ok && strings.HasPrefix(name+"/", prefix) {
+				names[name] = true
+			}
+		}
+		index := func(key string) int {
+			return sort.Search(len(kvs), func(i int) bool { return string(kvs[i].Key) >= key })
+		}
+		var lines []Line
+		for _, name := range slices.Sorted(maps.Keys(names)) {
+			from, to := index(name+"/"), index(v3.GetPrefixRangeEnd(name+"/"))
+			lines = append(lines, newLine(name, rev, kvs[from:to]))
+		}
+		return lines, nil
+	})
+}
+
+// inspect checks the arguments of the exported function fn, calls read, and applies the options.
+func inspect(
+	ctx context.Context, client *v3.Client, fn string, opts []InspectOption,
+	read func(context.Context) ([]Line, error),
+) ([]Line, error) {
+	checkContext(ctx)
+	if client == nil {
+		panic("concurrency: " + fn + ": nil client")
+	}
+	var i inspection
+	applyOptions(fn, &i, opts)
+	bound, cancel := retry.UntilClosed(ctx, client)
+	defer cancel()
+	lines, err := read(bound)
+	if err == nil && i.leases {
+		err = describeLeases(bound, client, lines)
+	}
+	switch {
+	case err == nil:
+		return lines, nil
+	case ctx.Err() != nil:
+		return nil, ctx.Err()
+	case client.Ctx().Err() != nil:
+		return nil, context.Canceled
+	}
+	return nil, err
+}
+
+// scanPrefix reads the keys with a prefix in pages, at one revision.
+func scanPrefix(ctx context.Context, client *v3.Client, prefix string) (kvs []*mvccpb.KeyValue, rev int64, err error) {
+	const pageSize = 500
+	from, end := cmp.Or(prefix, "\x00"), v3.GetPrefixRangeEnd(prefix)
+	for {
+		resp, err := client.Get(ctx, from, v3.WithRange(end), v3.WithLimit(pageSize), v3.WithRev(rev))
+		if err != nil {
+			return nil, 0, err
+		}
+		rev = cmp.Or(rev, resp.Header.Revision)
+		for _, kv := range resp.Kvs {
+			if _, ok := lockNameOf(kv); !ok {
+				kv.Value = nil // the prefix may cover all of an application's data
+			}
+		}
+		kvs = append(kvs, resp.Kvs...)
+		if !resp.More {
+			return kvs, rev, nil
+		}
+		from = string(kvs[len(kvs)-1].Key) + "\x00"
+	}
+}
+
+// describeLeases sets TTL and Left of all participants.
+func describeLeases(ctx context.Context, client *v3.Client, lines []Line) error {
+	leases := map[v3.LeaseID]*v3.LeaseTimeToLiveResponse{v3.NoLease: {}}
+	for _, line := range lines {
+		for i := range line.Participants {
+			p := &line.Participants[i]
+			if leases[p.Lease] == nil {
+				resp, err := client.TimeToLive(ctx, p.Lease)
+				if err != nil {
+					return err
+				}
+				leases[p.Lease] = resp
+			}
+			p.TTL = seconds(leases[p.Lease].GrantedTTL)
+			p.Left = seconds(max(0, leases[p.Lease].TTL)) // -1 if the lease does not exist
+		}
+	}
+	return nil
+}
+
+// newLine describes the queue that consists of kvs.
+func newLine(name string, rev int64, kvs []*mvccpb.KeyValue) Line {
+	byAge := slices.SortedStableFunc(slices.Values(kvs), func(a, b *mvccpb.KeyValue) int {
+		return cmp.Compare(a.CreateRevision, b.CreateRevision)
+	})
+	return Line{name, rev, participants(name+"/", byAge)}
+}
+
+// lockNameOf returns the name of the lock in which the key is a participant, if there is one. The
+// shortest name wins, so that a/~r/LEASE/RANDOM is a reader of "a" and not the holder of "a/~r".
+func lockNameOf(kv *mvccpb.KeyValue) (name string, ok bool) {
+	key := string(kv.Key)
+	for i := range len(key) {
+		if key[i] == '/' && kindOf(key[i+1:], v3.LeaseID(kv.Lease)) != KindForeign {
+			return key[:i], true
+		}
+	}
+	return "", false
+}
+
+// prefixOf maps each kind to the prefix of its keys within a queue; see [rule].
 var prefixOf = map[ParticipantKind]string{
 	KindExclusive: rule{}.kind, KindReader: readers.kind, KindPermit: permits(1).kind,
 }

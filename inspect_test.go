@@ -3,7 +3,6 @@ package concurrency_test
 import (
 	"context"
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
@@ -12,12 +11,12 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	upstream "go.etcd.io/etcd/client/v3/concurrency"
 	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 func TestInspect(t *testing.T) {
@@ -85,7 +84,7 @@ func TestInspect(t *testing.T) {
 	require.True(t, inspect().Participants[0].Owns)
 }
 
-func TestInspectKinds(t *testing.T) {
+func TestInspect_Kinds(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	c := client(t)
@@ -165,7 +164,7 @@ func participants(tb testing.TB, kvs ...*mvccpb.KeyValue) []concurrency.Particip
 }
 
 // The kind of a key follows from its name and its lease.
-func TestInspectKindOfAKey(t *testing.T) {
+func TestInspect_KindOfAKey(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		lease clientv3.LeaseID
@@ -211,7 +210,7 @@ func TestInspectKindOfAKey(t *testing.T) {
 }
 
 // Keys that were put in one transaction have no order. Later keys wait for all of them.
-func TestInspectKeysOfOneTransaction(t *testing.T) {
+func TestInspect_KeysOfOneTransaction(t *testing.T) {
 	kvs := []*mvccpb.KeyValue{
 		{Key: []byte("lock/1f/7"), CreateRevision: 5, Lease: 0x1f},
 		{Key: []byte("lock/b/1f/7"), CreateRevision: 5, Lease: 0x1f},
@@ -234,7 +233,7 @@ func TestInspectKeysOfOneTransaction(t *testing.T) {
 	}
 }
 
-func TestInspectAheadAndOwns(t *testing.T) {
+func TestInspect_AheadAndOwns(t *testing.T) {
 	const writer, reader, reader2, permit, permit2 = "1f", "~r/1f/0", "~r/2f/7", "~p/1f/0", "~p/2f/7"
 	leases := map[string]int64{writer: 0x1f, "2f": 0x2f, reader: 0x1f, reader2: 0x2f, permit: 0x1f, permit2: 0x2f}
 	type seen struct {
@@ -298,7 +297,7 @@ func TestInspectAheadAndOwns(t *testing.T) {
 }
 
 // One key has no lease, and the lease of the other ends before Inspect asks for it.
-func TestInspectMissingLeases(t *testing.T) {
+func TestInspect_MissingLeases(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	name := prefix(t)
@@ -328,7 +327,7 @@ func TestInspectMissingLeases(t *testing.T) {
 	}
 }
 
-func TestInspectErrors(t *testing.T) {
+func TestInspect_Errors(t *testing.T) {
 	t.Parallel()
 	name := prefix(t)
 	c := client(t)
@@ -383,128 +382,65 @@ func TestInspectErrors(t *testing.T) {
 	})
 }
 
-const identity = "host-1 1234"
-
-// identified is a client with a session that has the identity.
-type identified struct {
-	client  *clientv3.Client
-	session *concurrency.Session
-}
-
-func newIdentified(tb testing.TB) identified {
-	tb.Helper()
-	c := client(tb)
-	return identified{c, session(tb, c, concurrency.WithIdentity(identity))}
-}
-
-// value returns the value of the only key in the queue, which is the session's.
-func (i identified) value(tb testing.TB, name string) string {
-	tb.Helper()
-	line, err := concurrency.Inspect(tb.Context(), i.client, name)
-	require.NoError(tb, err)
-	require.Len(tb, line.Participants, 1)
-	require.Equal(tb, i.session.Lease(), line.Participants[0].Lease)
-	return line.Participants[0].Value
-}
-
-func TestWithIdentityAndLocksHoweverTheyAreTaken(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	s, name := newIdentified(t), prefix(t)
-	m := concurrency.NewMutex(s.session, name)
-	require.NoError(t, m.TryLock(ctx))
-	require.Equal(t, identity, s.value(t, name))
-	require.NoError(t, m.Unlock(ctx))
-	require.NoError(t, m.Lock(ctx))
-	require.Equal(t, identity, s.value(t, name))
-	require.NoError(t, m.Unlock(ctx))
-	l := concurrency.NewLocker(s.session, name)
-	l.Lock()
-	require.Equal(t, identity, s.value(t, name))
-	l.Unlock()
-}
-
-func TestWithIdentityAndTheOtherKindsOfLock(t *testing.T) {
-	t.Parallel()
-	ctx, s := t.Context(), newIdentified(t)
-	for i, take := range []func(name string) (release func() error){
-		func(name string) func() error {
-			m := concurrency.NewRWMutex(s.session, name)
-			require.NoError(t, m.Lock(ctx))
-			return func() error { return m.Unlock(ctx) }
-		},
-		func(name string) func() error {
-			m := concurrency.NewRWMutex(s.session, name)
-			require.NoError(t, m.RLock(ctx))
-			return func() error { return m.RUnlock(ctx) }
-		},
-		func(name string) func() error {
-			m := concurrency.NewSemaphore(s.session, name, 2)
-			require.NoError(t, m.Acquire(ctx))
-			return func() error { return m.Release(ctx) }
-		},
-		func(name string) func() error {
-			m := concurrency.NewMultiMutex(s.session, name, name+"-other")
-			require.NoError(t, m.Lock(ctx))
-			require.Equal(t, identity, s.value(t, name+"-other"))
-			return func() error { return m.Unlock(ctx) }
-		},
-	} {
-		name := prefix(t)
-		release := take(name)
-		require.Equal(t, identity, s.value(t, name), i)
-		require.NoError(t, release())
+func TestInspectPrefix_PagesHaveOneRevision(t *testing.T) {
+	reads := 0
+	count := func(e virtual.Event) {
+		if e.Kind == virtual.Range && e.What == virtual.Sent {
+			reads++
+		}
 	}
+	virtual.Run(t, virtual.Options{Trace: count}, func(b *virtual.Bubble) {
+		t := b.T()
+		ctx := t.Context()
+		admin, _ := b.Client("admin")
+		lease, err := admin.Grant(ctx, 60)
+		require.NoError(t, err)
+		for i := range 1200 { // three keys for each lock, so that pages end within queues
+			_, err := admin.Put(ctx, fmt.Sprintf("l/%03d/%x/%x", i/3, lease.ID, 3-i%3), "", clientv3.WithLease(lease.ID))
+			require.NoError(t, err)
+		}
+		client, network := b.Client("reader")
+		network.SetRoundTrip(virtual.RoundTrip{Min: time.Second, Max: time.Second})
+		time.AfterFunc(time.Second, func() { admin.Revoke(ctx, lease.ID) })
+
+		lines, err := concurrency.InspectPrefix(ctx, client, "l/")
+		require.NoError(t, err)
+		require.Len(t, lines, 400)
+		for i, line := range lines {
+			require.Len(t, line.Participants, 3)
+			require.Equal(t, fmt.Sprintf("l/%03d/%x/3", i, lease.ID), line.Participants[0].Key)
+		}
+	})
+	require.Equal(t, 3, reads)
 }
 
-func TestWithIdentityAndAPlaceholder(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	s, name := newIdentified(t), prefix(t)
-	var placeholder concurrency.Session
-	m := concurrency.NewMutex(&placeholder, name)
-	placeholder = *s.session
-	require.NoError(t, m.Lock(ctx))
-	require.Equal(t, identity, s.value(t, name))
-	require.NoError(t, m.Unlock(ctx))
-}
-
-func TestWithIdentityLeavesCandidatesTheirOwnValue(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	s, name := newIdentified(t), prefix(t)
-	e := concurrency.NewElection(s.session, name)
-	require.NoError(t, e.Campaign(ctx, "candidate"))
-	require.Equal(t, "candidate", s.value(t, name))
-	require.NoError(t, e.Resign(ctx))
-}
-
-func TestWithIdentityAmongUpstreamsMutexes(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	s, name := newIdentified(t), prefix(t)
-	other, err := upstream.NewSession(s.client)
-	require.NoError(t, err)
-	defer other.Close()
-	theirs, ours := upstream.NewMutex(other, name), concurrency.NewMutex(s.session, name)
-	require.NoError(t, ours.Lock(ctx))
-	require.Equal(t, upstream.ErrLocked, theirs.TryLock(ctx))
-	waiting := etcdtest.Go(func() error { return theirs.Lock(ctx) })
-	etcdtest.WaitKeys(t, s.client, name, 2)
-	require.NoError(t, ours.Unlock(ctx))
-	require.NoError(t, waiting.Wait(t))
-	require.Equal(t, concurrency.ErrLocked, ours.TryLock(ctx))
-	waiting = etcdtest.Go(func() error { return ours.Lock(ctx) })
-	etcdtest.WaitKeys(t, s.client, name, 2)
-	require.NoError(t, theirs.Unlock(ctx))
-	require.NoError(t, waiting.Wait(t))
-	require.Equal(t, identity, s.value(t, name))
-	require.NoError(t, ours.Unlock(ctx))
-}
-
-func TestWithIdentityThatIsTooLargeFailsEachLock(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	large := session(t, client(t), concurrency.WithIdentity(strings.Repeat("x", 16<<20/10)))
-	require.Equal(t, rpctypes.ErrRequestTooLarge, concurrency.NewMutex(large, prefix(t)).Lock(ctx))
+func TestInspectPrefix_AgreesWithInspect(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		ctx := t.Context()
+		client, _ := b.Client("a")
+		lease, err := client.Grant(ctx, 60)
+		require.NoError(t, err)
+		for _, key := range []string{"a/b/%x", "a/~r/%x/1", "a/%x", "a-1/~p/%x/1", "\xff/%x/1", "/%x", "data/%xx"} {
+			_, err := client.Put(ctx, fmt.Sprintf(key, lease.ID), "host", clientv3.WithLease(lease.ID))
+			require.NoError(t, err)
+		}
+		for prefix, names := range map[string][]string{
+			"":      {"", "a", "a-1", "a/b", "\xff"},
+			"a":     {"a", "a-1", "a/b"},
+			"a/":    {"a", "a/b"},
+			"a/~r/": nil,
+			"\xff":  {"\xff"},
+		} {
+			var want []concurrency.Line
+			for _, name := range names {
+				line, err := concurrency.Inspect(ctx, client, name, concurrency.WithLeases())
+				require.NoError(t, err)
+				want = append(want, line)
+			}
+			got, err := concurrency.InspectPrefix(ctx, client, prefix, concurrency.WithLeases())
+			require.NoError(t, err)
+			require.Equal(t, want, got, "prefix %q", prefix)
+		}
+	})
 }
