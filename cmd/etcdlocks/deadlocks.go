@@ -39,6 +39,7 @@ func (d deadlock) String() string {
 	for _, w := range d {
 		fmt.Fprintf(&text, "  %v waits for %s behind %v\n", w.Session, printable(w.Lock), w.Behind)
 	}
+	text.WriteString("Goroutines that share a session, as with Locks, cause such cycles briefly. Check that it persists.\n")
 	return text.String()
 }
 

@@ -1,15 +1,10 @@
 package main
 
 import (
-	"cmp"
-	"encoding/json"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
-	"text/tabwriter"
 	"time"
-	"unicode/utf8"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -21,6 +16,11 @@ type lock struct {
 	Name     string `json:"name"`
 	Revision int64  `json:"revision"` // of etcd, at which the queue was read
 	Keys     []key  `json:"keys"`     // the oldest first
+
+	// Note says what was found if the argument was not simply the name of a lock.
+	Note string `json:"note,omitempty"`
+	// Below lists the locks below a name that ends with a slash and has no keys itself.
+	Below []summary `json:"below,omitempty"`
 }
 
 // key is a key in a queue.
@@ -92,115 +92,23 @@ func nestedLock(queue string, p concurrency.Participant) string {
 	if p.Kind != concurrency.KindForeign || p.Lease == clientv3.NoLease {
 		return ""
 	}
-	// The key ends with the lease, or with the lease and a number.
-	id := "/" + leaseID(p.Lease)
-	name, found := strings.CutSuffix(p.Key, id)
-	if !found {
-		if name, _, found = strings.Cut(p.Key, id+"/"); !found {
-			return ""
-		}
-	}
-	name = strings.TrimSuffix(strings.TrimSuffix(name, "/~r"), "/~p")
-	if !strings.HasPrefix(name, queue+"/") {
+	name, found := lockOf(p.Key, leaseID(p.Lease))
+	if !found || !strings.HasPrefix(name, queue+"/") {
 		return ""
 	}
 	return name
 }
 
+// lockOf returns the name of the lock in a key that ends with the lease, or with the lease and a number.
+func lockOf(key, lease string) (name string, found bool) {
+	if name, found = strings.CutSuffix(key, "/"+lease); found {
+		return name, true
+	}
+	name, _, found = strings.Cut(key, "/"+lease+"/")
+	return strings.TrimSuffix(strings.TrimSuffix(name, "/~r"), "/~p"), found
+}
+
 func leaseID(id clientv3.LeaseID) string { return strconv.FormatInt(int64(id), 16) }
-
-// print prints the locks that have changed since the last time.
-func (v *viewer) print(locks []lock, deadlocks []deadlock) error {
-	now := time.Now()
-	if v.first.IsZero() {
-		v.first = now
-	}
-	changed := v.printed == nil
-	for i := range locks {
-		var before []key
-		if v.printed != nil {
-			before = v.printed[i].Keys
-		}
-		setSince(locks[i].Keys, before, now)
-		if v.printed == nil || !slices.EqualFunc(before, locks[i].Keys, sameForReader) {
-			changed = true
-			if !v.asJSON {
-				fmt.Fprintln(v.out, v.table(locks[i], now))
-			}
-		}
-	}
-	v.printed = locks
-	switch {
-	case !changed:
-		return nil
-	case v.asJSON:
-		return json.NewEncoder(v.out).Encode(struct {
-			Locks     []lock     `json:"locks"`
-			Deadlocks []deadlock `json:"deadlocks"`
-		}{locks, append([]deadlock{}, deadlocks...)})
-	}
-	for _, d := range deadlocks {
-		fmt.Fprintln(v.out, d)
-	}
-	return nil
-}
-
-// setSince sets when the keys were first seen in their states.
-func setSince(keys, before []key, now time.Time) {
-	for i := range keys {
-		k := &keys[i]
-		k.since = now
-		same := func(b key) bool { return b.Key == k.Key && b.Token == k.Token && b.State == k.State }
-		if i := slices.IndexFunc(before, same); i >= 0 {
-			k.since = before[i].since
-		}
-	}
-}
-
-// sameForReader reports whether a key need not be printed again. The time left changes with every second.
-func sameForReader(a, b key) bool {
-	a.LeftSeconds, a.since = b.LeftSeconds, b.since
-	return a == b
-}
-
-func (v *viewer) table(l lock, now time.Time) string {
-	var out strings.Builder
-	if v.follow {
-		fmt.Fprintf(&out, "%s: ", clock(now))
-	}
-	if len(l.Keys) == 0 {
-		fmt.Fprintf(&out, "%s at revision %d is free\n", printable(l.Name), l.Revision)
-		return out.String()
-	}
-	fmt.Fprintf(&out, "%s at revision %d\n", printable(l.Name), l.Revision)
-	w := tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0)
-	row := func(state, kind, token, lease, left, since, value string) {
-		cells := []string{state, kind, token, lease, left, value}
-		if v.follow {
-			cells = slices.Insert(cells, 5, since)
-		}
-		fmt.Fprintln(w, strings.Join(cells, "\t"))
-	}
-	row("STATE", "KIND", "TOKEN", "LEASE", "LEFT", "SINCE", "VALUE")
-	var nested string
-	for _, k := range l.Keys {
-		since := clock(k.since)
-		if k.since.Equal(v.first) {
-			since = "before " + since
-		}
-		kind := k.Kind
-		if k.Lock != "" {
-			nested, kind = k.Lock, "lock "+printable(k.Lock)
-		}
-		row(k.standing(), kind, strconv.FormatInt(k.Token, 10), cmp.Or(k.Lease, "none"), k.left(), since, k.text(l.Name))
-	}
-	w.Flush()
-	if nested != "" {
-		fmt.Fprintf(&out, "%s is below %s/, so nobody gets %[2]s while %[1]s is held. Avoid nested names.\n",
-			printable(nested), printable(l.Name))
-	}
-	return out.String()
-}
 
 func (k key) standing() string {
 	switch {
@@ -229,21 +137,7 @@ func (k key) left() string {
 // text is the value of the key. If nothing else tells what the key is, its name is added.
 func (k key) text(name string) string {
 	if k.State == blocks && k.Lock == "" {
-		return printable(strings.TrimPrefix(k.Key, name) + " = " + k.Value)
+		return printable(strings.TrimPrefix(k.Key, name) + " = " + abbreviate(k.Value))
 	}
 	return printable(k.Value)
 }
-
-// printable shortens a long text, and quotes one that would confuse a terminal.
-func printable(text string) string {
-	const most = 60
-	if utf8.RuneCountInString(text) > most {
-		text = string([]rune(text)[:most-1]) + "…"
-	}
-	if quoted := strconv.Quote(text); quoted != `"`+text+`"` {
-		return quoted
-	}
-	return text
-}
-
-func clock(t time.Time) string { return t.Format(time.TimeOnly) }

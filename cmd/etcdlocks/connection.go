@@ -1,0 +1,102 @@
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// connection is a client that can tell why etcd did not respond. The client itself reports only the
+// timeout.
+type connection struct {
+	*clientv3.Client
+	spec          clientv3.ConfigSpec
+	certRequested atomic.Bool // a server has asked for a client certificate
+	responded     bool        // a request has succeeded
+	failure       string      // why no server was reached since then
+}
+
+func connect(ctx context.Context, spec clientv3.ConfigSpec) (*connection, error) {
+	config, err := clientv3.NewClientConfig(&spec, zap.NewNop())
+	if err != nil {
+		return nil, usageError{err}
+	}
+	c := &connection{spec: spec}
+	config.Context, config.Logger = ctx, zap.NewNop()
+	config.DialOptions = append(config.DialOptions, grpc.WithChainUnaryInterceptor(c.noteOutcome))
+	if config.TLS != nil {
+		c.noteCertRequests(config.TLS)
+	}
+	c.Client, err = clientv3.New(*config)
+	if err != nil {
+		return nil, c.explain(err, spec.DialTimeout)
+	}
+	return c, nil
+}
+
+// noteCertRequests observes the handshake. With TLS 1.3, a server rejects a client only after the
+// client's part is complete, so the error is often just a broken pipe.
+func (c *connection) noteCertRequests(config *tls.Config) {
+	load := config.GetClientCertificate
+	config.GetClientCertificate = func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		c.certRequested.Store(true)
+		if c.spec.Secure.Cert == "" {
+			return &tls.Certificate{}, nil
+		}
+		return load(request)
+	}
+}
+
+// noteOutcome is a [grpc.UnaryClientInterceptor].
+func (c *connection) noteOutcome(
+	ctx context.Context, method string, req, reply any,
+	conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+) error {
+	err := invoke(ctx, method, req, reply, conn, opts...)
+	if err == nil {
+		c.responded, c.failure = true, ""
+	}
+	_, reason, found := strings.Cut(status.Convert(err).Message(), "connection error: desc = ")
+	// A server that expects TLS, or that is not etcd, sends no preface. Then likelyCause says more.
+	if found && !strings.Contains(reason, "server preface") {
+		c.failure = reason
+	}
+	return err
+}
+
+// explain adds to an error what the user needs to know to correct it.
+func (c *connection) explain(err error, timeout time.Duration) error {
+	switch {
+	case errors.Is(err, context.DeadlineExceeded) || status.Code(err) == codes.DeadlineExceeded:
+		return fmt.Errorf("no response from etcd at %s within %v: %s",
+			strings.Join(c.spec.Endpoints, ", "), timeout, c.likelyCause())
+	case errors.Is(err, rpctypes.ErrUserEmpty):
+		return fmt.Errorf("%w; use -user", err)
+	}
+	return err
+}
+
+func (c *connection) likelyCause() string {
+	switch rejected := c.certRequested.Load() && !c.responded; {
+	case rejected && c.spec.Secure.Cert == "":
+		return "the server requires a client certificate; use -cert and -key"
+	case rejected:
+		return "does the server accept the client certificate " + c.spec.Secure.Cert + "?"
+	case c.failure != "":
+		return c.failure
+	case c.responded:
+		return "it has responded before; check the cluster's health, or raise -command-timeout"
+	}
+	return "is this the address for clients, and does it need -cacert?"
+}

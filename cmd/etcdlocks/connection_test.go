@@ -1,0 +1,103 @@
+package main
+
+import (
+	"crypto/tls"
+	"net"
+	"net/http/httptest"
+	"net/url"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/embed"
+
+	"example.com/etcd/concurrency/internal/etcdtest"
+)
+
+func TestConnection_NoResponse(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0") // accepts, and never answers
+	require.NoError(t, err)
+	defer listener.Close()
+	flags := []string{"-endpoints", listener.Addr().String(), "-command-timeout", "100ms"}
+	for _, args := range [][]string{{"a"}, {"-f", "a"}, {"-user", "root:secret", "a"}} {
+		out := &output{}
+		err = run(t.Context(), out, slices.Concat(flags, args))
+		require.ErrorContains(t, err, "no response from etcd at "+listener.Addr().String()+" within 100ms")
+		require.Empty(t, out.String())
+	}
+}
+
+func TestConnection_TLS(t *testing.T) {
+	config := embed.NewConfig()
+	config.Dir, config.LogLevel, config.ClientAutoTLS = t.TempDir(), "fatal", true
+	config.ListenClientUrls = []url.URL{{Scheme: "https", Host: "127.0.0.1:0"}}
+	config.ListenPeerUrls = []url.URL{{Scheme: "http", Host: "127.0.0.1:0"}}
+	server, err := embed.StartEtcd(config)
+	require.NoError(t, err)
+	defer server.Close()
+	<-server.Server.ReadyNotify()
+	address, cert := server.Clients[0].Addr().String(), filepath.Join(config.Dir, "fixtures", "client", "cert.pem")
+	for _, c := range []struct {
+		want string // "" if there is no error
+		args []string
+	}{
+		{"", []string{"-cacert", cert, "-endpoints", address}},
+		{"", []string{"-cacert", cert, "-endpoints", "https://" + address}},
+		{"", []string{"-insecure-skip-tls-verify", "-endpoints", address}},
+		{"unknown authority", []string{"-command-timeout", "3s", "-endpoints", "https://" + address}},
+		{"does it need -cacert?", []string{"-command-timeout", "500ms", "-endpoints", address}},
+	} {
+		if err := run(t.Context(), &output{}, append(c.args, "a")); c.want == "" {
+			require.NoError(t, err)
+		} else {
+			require.ErrorContains(t, err, c.want)
+		}
+	}
+}
+
+func TestConnection_Password(t *testing.T) {
+	client, ctx := cluster(t), t.Context()
+	for _, step := range []func() error{
+		func() error { _, err := client.UserAdd(ctx, "root", "a:b"); return err },
+		func() error { _, err := client.UserGrantRole(ctx, "root", "root"); return err },
+		func() error { _, err := client.UserAdd(ctx, "viewer", "secret"); return err },
+		func() error { _, err := client.RoleAdd(ctx, "viewer"); return err },
+		func() error { _, err := client.UserGrantRole(ctx, "viewer", "viewer"); return err },
+		func() error {
+			_, err := client.RoleGrantPermission(ctx, "viewer", "a/", "a0", clientv3.PermissionType(clientv3.PermRead))
+			return err
+		},
+		func() error { _, err := client.AuthEnable(ctx); return err },
+	} {
+		require.NoError(t, step())
+	}
+	require.ErrorContains(t, run(ctx, &output{}, []string{"a"}), "use -user")
+	require.Error(t, run(ctx, &output{}, []string{"-user", "root:wrong", "a"}))
+	require.NoError(t, run(ctx, &output{}, []string{"-user", "root:a:b", "a"}))
+	t.Setenv("ETCDCTL_USER", "root")
+	require.NoError(t, run(ctx, &output{}, []string{"-password", "a:b", "a"}))
+
+	// This role may read nothing but the queue of a.
+	require.Contains(t, mustRun(t, "a", "--user", "viewer:secret"), "is free")
+	require.ErrorContains(t, run(ctx, &output{}, []string{"b", "--user", "viewer:secret"}), "permission denied")
+}
+
+func TestConnection_Refused(t *testing.T) {
+	c := etcdtest.New(t)
+	c.Stop(0)
+	err := run(t.Context(), &output{}, []string{"-endpoints", c.Endpoint(0), "-command-timeout", "2s", "a"})
+	require.ErrorContains(t, err, "within 2s: ")
+	require.ErrorContains(t, err, "refused")
+}
+
+func TestConnection_MissingClientCertificate(t *testing.T) {
+	server := httptest.NewUnstartedServer(nil) // the client never gets past the handshake
+	server.EnableHTTP2 = true
+	server.TLS = &tls.Config{ClientAuth: tls.RequireAnyClientCert}
+	server.StartTLS()
+	defer server.Close()
+	err := run(t.Context(), &output{}, []string{"-endpoints", server.URL, "-insecure-skip-tls-verify", "-dial-timeout", "3s", "a"})
+	require.ErrorContains(t, err, "requires a client certificate; use -cert and -key")
+}

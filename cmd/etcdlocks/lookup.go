@@ -1,0 +1,101 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
+)
+
+// match is what an argument refers to.
+type match struct {
+	queue concurrency.Line
+	below []concurrency.Line // if the argument is a prefix
+	note  string             // empty if the argument is simply the name of the queue
+}
+
+// lookUp reads the lock called arg. Any text is a valid name, so that meaning comes first. But before
+// an operator is told that the lock is free, lookUp checks whether arg is a prefix or a key.
+func (c command) lookUp(ctx context.Context, arg string) (match, error) {
+	queue, err := c.inspect(ctx, arg)
+	literal := match{queue: queue}
+	if err != nil || len(queue.Participants) > 0 || arg == "" {
+		return literal, err
+	}
+	reinterpret := c.asKey
+	if strings.HasSuffix(arg, "/") {
+		reinterpret = c.asPrefix
+	}
+	m, err := reinterpret(ctx, literal)
+	if errors.Is(err, rpctypes.ErrPermissionDenied) { // the role may cover just this lock
+		return literal, nil
+	}
+	return m, err
+}
+
+func (c command) inspect(ctx context.Context, name string) (concurrency.Line, error) {
+	return concurrency.Inspect(ctx, c.etcd.Client, name, concurrency.WithLeases())
+}
+
+// asPrefix looks for the lock without the trailing slash, and then for locks below it.
+func (c command) asPrefix(ctx context.Context, m match) (match, error) {
+	arg := m.queue.Name
+	below, err := concurrency.InspectPrefix(ctx, c.etcd.Client, strings.TrimRight(arg, "/")+"/")
+	if err != nil || len(below) == 0 {
+		return m, err
+	}
+	if name := below[0].Name; strings.HasPrefix(arg, name) {
+		m.note = fmt.Sprintf("No lock called %s is in use, but %s is.", printable(arg), printable(name))
+		m.queue, err = c.inspect(ctx, name)
+		return m, err
+	}
+	m.note = fmt.Sprintf("No lock called %s is in use, but locks below it are.", printable(arg))
+	m.below = below
+	return m, nil
+}
+
+// keySuffix matches the end of a key. The IDs that etcd chooses for leases are long.
+var keySuffix = regexp.MustCompile(`/([0-9a-f]{12,16})(/[0-9a-f]{1,16})?$`)
+
+// asKey looks for the lock to which a key belongs. A key from a log may have been deleted since.
+func (c command) asKey(ctx context.Context, m match) (match, error) {
+	arg := m.queue.Name
+	resp, err := c.etcd.Get(ctx, arg)
+	if err != nil {
+		return m, err
+	}
+	var leases []string // that may be part of the key
+	relation := "looks like a deleted key"
+	if len(resp.Kvs) > 0 {
+		leases = []string{leaseID(clientv3.LeaseID(resp.Kvs[0].Lease))}
+		relation = fmt.Sprintf("is the key with token %d", resp.Kvs[0].CreateRevision)
+		m.note = fmt.Sprintf("The key %s exists, but belongs to no lock. It may be a Barrier or data.", printable(arg))
+	} else if suffix := keySuffix.FindString(arg); suffix != "" {
+		leases = strings.Split(suffix[1:], "/") // the name may end with a hexadecimal ID, too
+	}
+	for _, lease := range slices.Backward(leases) {
+		name, found := lockOf(arg, lease)
+		if !found {
+			continue
+		}
+		queue, err := concurrency.Inspect(ctx, c.etcd.Client, name)
+		if err != nil {
+			return m, err
+		}
+		if slices.ContainsFunc(queue.Participants, participates) {
+			m.note = fmt.Sprintf("%s %s of the lock %s.", printable(arg), relation, printable(name))
+			m.queue, err = c.inspect(ctx, name)
+			return m, err
+		}
+	}
+	return m, nil
+}
+
+func participates(p concurrency.Participant) bool { return p.Kind != concurrency.KindForeign }

@@ -1,0 +1,31 @@
+package main
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestLookUp(t *testing.T) {
+	s := openSession(t, cluster(t))
+	putKeys(t, s, "locks/report/LEASE", "locks/index/~r/LEASE/7", "ids/00000000000000aa/LEASE/7", "slash//LEASE", "gate")
+	lease := leaseID(s.Lease())
+	for arg, want := range map[string]string{
+		"locks/report/":                  `but locks/report is.\nlocks/report at .*owns`,
+		"locks/report//":                 `but locks/report is.\nlocks/report at .*owns`,
+		"locks/":                         `locks below it are.*locks/index .*locks/report `,
+		"locks":                          `use -prefix locks/`,
+		"slash/":                         `^slash/ at .*owns`,
+		"locks/report/" + lease:          `is the key with token \d+ of the lock locks/report.*owns`,
+		"locks/index/~r/" + lease + "/7": `of the lock locks/index\..*owns +reader`,
+		"locks/report/694d7a3c5e1f0b02":  `deleted key of the lock locks/report.*owns`,
+		"locks/report/694d7a3c5e1f0b02/5e1f0b02694d7a3c": `deleted key of the lock locks/report.*owns`,
+		"ids/00000000000000aa/694d7a3c5e1f0b02":          `deleted key of the lock ids/00000000000000aa.*owns`,
+		"ids/00000000000000bb":                           `^\S+ at revision \d+ is free`,
+		"locks/rep":                                      `^\S+ at revision \d+ is free`,
+		"free/":                                          `^free/ at revision \d+ is free`,
+		"gate":                                           `may be a Barrier`,
+	} {
+		require.Regexp(t, "(?s)"+want, mustRun(t, arg), arg)
+	}
+}

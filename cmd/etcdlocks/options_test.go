@@ -1,0 +1,60 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestOptions_Invalid(t *testing.T) {
+	cluster(t) // in case an argument is accepted
+	out := &output{}
+	require.NoError(t, run(t.Context(), out, []string{"-h"}))
+	require.Equal(t, usage, out.String())
+	for want, args := range map[string][]string{
+		"name of a lock":             {},
+		"not defined: -x":            {"-x", "a"},
+		"runs no program":            {"a", "--", "true"},
+		"not defined: -pasword":      {"a", "--pasword=secret"},
+		"endpoints is empty":         {"-endpoints", " , ", "a"},
+		"prefix is missing":          {"-prefix"},
+		"exactly one prefix":         {"-prefix", "-f", "a"},
+		"exactly one name":           {"-evict", "7", "-prefix", "a"},
+		"TOKEN column":               {"-evict", "0", "a"},
+		"want json":                  {"-w", "protobuf", "a"},
+		"durations":                  {"-interval", "0s", "a"},
+		"at least one permit":        {"-permits", "-1", "a"},
+		"password of user root":      {"-user", "root", "a"},
+		"/does/not/exist":            {"-cacert", "/does/not/exist", "a"},
+		"ETCDCTL_COMMAND_TIMEOUT=no": {"a"},
+	} {
+		if strings.HasPrefix(want, "ETCDCTL") {
+			t.Setenv("ETCDCTL_COMMAND_TIMEOUT", "no")
+		}
+		err := run(t.Context(), &output{}, args)
+		require.ErrorContains(t, err, want)
+		require.NotContains(t, err.Error(), "secret")
+		require.ErrorAs(t, err, new(usageError))
+		t.Setenv("ETCDCTL_COMMAND_TIMEOUT", "")
+	}
+}
+
+func TestOptions_AsForEtcdctl(t *testing.T) {
+	for _, args := range [][]string{
+		{"-endpoints", "one:1,two:2", "-user", "root:secret", "-json", "a", "b"},
+		{"a", "--endpoints= one:1, two:2 ", "b", "--user=root", "--password", "secret", "-w", "json"},
+		{"--endpoints", "one:1,", "two:2", "a", "b", "--user=root:secret", "--write-out=json"},
+		{"--endpoints", "one:1 two:2,", "a", "--dial-timeout=3s", "--user=root:secret", "--json", "b"},
+	} {
+		o, err := parse(args)
+		require.NoError(t, err, args)
+		require.Equal(t, []string{"a", "b"}, o.names, args)
+		require.Equal(t, []string{"one:1", "two:2"}, o.client.Endpoints, args)
+		require.Equal(t, "secret", o.client.Auth.Password, args)
+		require.True(t, o.asJSON, args)
+	}
+	o, err := parse([]string{"--", "-f", "-json"})
+	require.NoError(t, err)
+	require.Equal(t, []string{"-f", "-json"}, o.names)
+}
