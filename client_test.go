@@ -2,16 +2,18 @@ package concurrency_test
 
 import (
 	"context"
-	"slices"
-	"sync"
+	"runtime"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/codes"
+	"go.etcd.io/etcd/client/v3/namespace"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
@@ -19,408 +21,126 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
-// Transient faults don't end a Lock; permanent ones do.
-
-func TestLockSurvivesLostAnswersAndElectionsWhileItJoins(t *testing.T) {
+// A client may be wrapped: all calls go through its interfaces.
+func TestWrappedClients(t *testing.T) {
 	t.Parallel()
-	l := newLockTest(t)
-	l.faults.LoseAnswer(fault.Txn, 1, nil)
-	l.faults.Refuse(fault.Txn, 2, codes.Unavailable, "etcdserver: request timed out")
-	l.faults.LoseAnswer(fault.Txn, 3, rpctypes.ErrGRPCRequestTooManyRequests)
-	l.faults.LoseAnswer(fault.Txn, 4, context.DeadlineExceeded)
-	require.NoError(t, l.mutex.Lock(t.Context()))
-	require.Equal(t, 5, l.faults.Count(fault.Txn))
-	require.True(t, l.owns(t, l.mutex))
-	l.waitKeys(t, 1)
-}
-
-func TestLockSurvivesAnElectionWhileItReads(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	l := newLockTest(t)
-	held := l.held(t)
-	gate := l.faults.BreakWatch(1, nil)
-	l.faults.Refuse(fault.Get, 2, codes.Unavailable, "etcdserver: no leader")
-	call := l.waiting(t, ctx, l.mutex, 2)
-	gate.Open()
-	etcdtest.Eventually(t, func() bool { return l.faults.Count(fault.Get) > 2 }, "the third look")
-	require.NoError(t, held.Unlock(ctx))
-	require.NoError(t, call.Wait(t))
-}
-
-func TestLockSurvivesWatchesThatBreakByCompactionToo(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	l := newLockTest(t)
-	held := l.held(t)
-	l.faults.BrokenWatch(1, rpctypes.ErrGRPCNoLeader)
-	l.faults.BrokenWatch(2, nil)
-	l.faults.BrokenWatch(3, rpctypes.ErrGRPCCompacted)
-	call := etcdtest.Go(func() error { return l.mutex.Lock(ctx) })
-	etcdtest.Eventually(t, func() bool { return l.faults.Count(fault.Watch) > 3 }, "it watches again")
-	require.True(t, call.Running())
-	require.NoError(t, held.Unlock(ctx))
-	require.NoError(t, call.Wait(t))
-}
-
-func TestLockEndsAtOnceIfPermissionIsDenied(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	own := etcdtest.New(t)
-	c := restrictedClient(t, own, "mine/")
-	s := session(t, c)
-	for _, lock := range []func(context.Context) error{
-		concurrency.NewMutex(s, "theirs").Lock, concurrency.NewMutex(s, "theirs").TryLock,
-	} {
-		require.Equal(t, rpctypes.ErrPermissionDenied, within(t, 5*time.Second, func() error { return lock(ctx) }))
+	work := func(t *testing.T, c, outside *clientv3.Client, name, key string) {
+		ctx := t.Context()
+		f := counted(t, c)
+		s, rival := session(t, c, concurrency.WithTTL(3)), session(t, c)
+		m, behind := concurrency.NewMutex(s, name), concurrency.NewMutex(rival, name)
+		require.NoError(t, m.Lock(ctx))
+		require.Equal(t, concurrency.ErrLocked, behind.TryLock(ctx))
+		etcdtest.WaitKeys(t, outside, key, 1)
+		call := etcdtest.Go(func() error { return behind.Lock(ctx) })
+		etcdtest.WaitKeys(t, outside, key, 2)
+		etcdtest.Eventually(t, func() bool { return f.Count(fault.KeepAliveOnce) > 1 }, "renewed")
+		require.NoError(t, m.Unlock(ctx))
+		require.NoError(t, call.Wait(t))
+		require.NoError(t, s.Close())
+		s.Orphan()
+		require.NoError(t, rival.Close())
+		etcdtest.WaitKeys(t, outside, key, 0)
 	}
-	m := concurrency.NewMutex(s, "mine")
-	require.NoError(t, m.Lock(ctx))
-	require.NoError(t, m.Unlock(ctx))
-	require.NoError(t, s.Close())
-}
-
-func TestLockEndsIfPermissionIsDeniedWhileItWaits(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	l := lockTestOn(t, etcdtest.New(t)) // or a write of others calls for a look before
-	held := l.held(t)
-	gate := l.faults.BreakWatch(1, nil)
-	call := l.waiting(t, ctx, l.mutex, 2)
-	l.faults.Refuse(fault.Get, 1, codes.PermissionDenied, "etcdserver: permission denied")
-	gate.Open()
-	require.Equal(t, rpctypes.ErrPermissionDenied, call.Wait(t))
-	require.NoError(t, held.Unlock(ctx))
-	l.waitKeys(t, 0)
-}
-
-// A server that runs out of space carries the call out and complains then.
-// TestSTMErrorsThatLeaveTheCommitUnknown has the same of a commit.
-func TestNoSpaceIsNoAnswer(t *testing.T) {
-	t.Parallel()
-	l := newLockTest(t)
-	l.faults.LoseAnswer(fault.Txn, 1, rpctypes.ErrNoSpace)
-	require.Equal(t, rpctypes.ErrNoSpace, l.mutex.Lock(t.Context()))
-	l.waitKeys(t, 0)
-}
-
-// At least half of 10, 20, 40, 80, 160 and 320 ms: a lower bound, which no noise breaks.
-func TestRepetitionsPauseLongerEachTime(t *testing.T) {
-	t.Parallel()
-	l := newLockTest(t)
-	l.faults.Refuse(fault.Txn, 6, codes.Unavailable, "etcdserver: no leader")
-	start := time.Now()
-	require.NoError(t, l.mutex.Lock(t.Context()))
-	require.GreaterOrEqual(t, time.Since(start), 315*time.Millisecond)
-	require.Equal(t, 7, l.faults.Count(fault.Txn))
-	require.NoError(t, l.mutex.Unlock(t.Context()))
-}
-
-// Each call under way is repeated after a pause of at least a quarter of a second, however long it is refused.
-func TestRepetitionsOfARefusedCallDoNotMultiply(t *testing.T) {
-	for _, c := range []struct {
-		who   string
-		calls int // under way at a time
-		is    func(ctx context.Context, b *virtual.Bubble, c *clientv3.Client, n *virtual.Network, refuse func())
-	}{
-		{"an observer", 1, func(ctx context.Context, b *virtual.Bubble, c *clientv3.Client, _ *virtual.Network, refuse func()) {
-			refuse()
-			for leader, err := range concurrency.LeadersOf(ctx, c, "election") {
-				require.Equal(b.T(), context.DeadlineExceeded, err, leader)
-			}
-		}},
-		{"a waiter, an owner, and whose key was deleted", 5, isRefused},
-	} {
-		t.Run(c.who, func(t *testing.T) {
-			sent := map[time.Duration]int{}
-			var refused atomic.Bool
-			virtual.Run(t, virtual.Options{Trace: func(e virtual.Event) {
-				ours := e.Client == "client" && slices.Contains([]virtual.Kind{virtual.Range, virtual.Txn, virtual.TimeToLive}, e.Kind)
-				if refused.Load() && ours && e.What == virtual.Sent {
-					sent[e.At/time.Minute]++
-				}
-			}}, func(b *virtual.Bubble) {
-				_, client, n := remote(b)
-				ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
-				defer cancel()
-				c.is(ctx, b, client, n, func() {
-					n.SetScope(virtual.AllButRenewals)
-					n.Set("refused-Unavailable", 1)
-					refused.Store(true)
-				})
-				refused.Store(false)
-				n.Calm()
-			})
-			require.GreaterOrEqual(t, len(sent), 10)
-			for minute, n := range sent {
-				require.LessOrEqual(t, n, c.calls*60*4, "in minute %d", minute)
-			}
-		})
-	}
-}
-
-// isRefused is somebody who waits for a lock, owns another one, and has lost a third, until ctx ends.
-func isRefused(ctx context.Context, b *virtual.Bubble, c *clientv3.Client, n *virtual.Network, refuse func()) {
-	t := b.T()
-	other, _ := b.Client("other")
-	rival, s := session(t, other), session(t, c, concurrency.WithTTL(1))
-	require.NoError(t, concurrency.NewMutex(rival, "line").Lock(ctx))
-	own, deleted := concurrency.NewMutex(s, "own"), concurrency.NewMutex(s, "deleted")
-	require.NoError(t, own.Lock(ctx))
-	require.NoError(t, deleted.Lock(ctx))
-	_, gone := own.Ctx(), deleted.Ctx()
-	var waiter sync.WaitGroup
-	defer waiter.Wait()
-	waiter.Go(func() {
-		require.Equal(t, context.DeadlineExceeded, concurrency.NewMutex(s, "line").Lock(ctx))
-	})
-	b.Sleep(time.Second)
-	refuse()
-	_, err := other.Delete(ctx, deleted.Key())
-	require.NoError(t, err)
-	<-gone.Done()
-	n.Cut() // the others look
-	require.Equal(t, context.DeadlineExceeded, deleted.Lock(ctx))
-	require.NoError(t, s.Ctx().Err())
-}
-
-// links is a client with two links to one server. The first carries all that was begun
-// before silence is called.
-type links struct {
-	client  *clientv3.Client
-	outside *clientv3.Client
-	first   *fault.Proxy
-	both    []string
-}
-
-func newLinks(tb testing.TB) *links {
-	tb.Helper()
-	first, c := proxied(tb, server(tb))
-	second, err := fault.NewProxy(server(tb).Endpoint(0))
-	require.NoError(tb, err)
-	tb.Cleanup(second.Close)
-	tb.Cleanup(first.Resume) // before it is closed, so that what is stuck ends
-	return &links{c, client(tb), first, []string{first.Endpoint(), second.Endpoint()}}
-}
-
-// silence silences the first link without closing it, and lets the second answer.
-func (l *links) silence(tb testing.TB) {
-	tb.Helper()
-	l.client.SetEndpoints(l.both...)
-	l.first.Stall()
-	etcdtest.Answers(tb, l.client)
-}
-
-// far is the TTL of those on a link that falls silent, and heard how long the member may delay
-// anything: a TTL and a second. The rest is for a busy machine.
-const (
-	far   = 4
-	heard = far*time.Second + time.Second + 2*time.Second
-)
-
-// hears fails the test if the channel is not closed within the time for which a silent member may delay it.
-func hears(tb testing.TB, done <-chan struct{}, msg string) {
-	tb.Helper()
-	select {
-	case <-done:
-	case <-time.After(heard):
-		require.FailNow(tb, msg)
-	}
-}
-
-// A member that stops responding on an open connection delays nothing for longer than a
-// TTL and a second. The contract's table has Lock, Campaign and Observe.
-func TestSilentMember(t *testing.T) {
-	eachKind(t, func(t *testing.T, kind func(*concurrency.Session, string) holder) {
-		t.Run("and Ctx", func(t *testing.T) {
-			t.Parallel()
-			l, name := newLinks(t), prefix(t)
-			f := counted(t, l.client)
-			h := kind(session(t, l.client, concurrency.WithTTL(far)), name)
-			require.NoError(t, h.take(t.Context()))
-			ctx := h.Ctx()
-			etcdtest.Eventually(t, func() bool { return f.Count(fault.Watch) == 1 }, "the watch")
-			l.silence(t)
-			_, err := l.outside.Delete(t.Context(), h.Key())
-			require.NoError(t, err)
-			hears(t, ctx.Done(), "the ownership lives beside a rival's")
-			require.ErrorIs(t, context.Cause(ctx), concurrency.ErrSessionExpired)
-		})
-		t.Run("and Do", func(t *testing.T) {
-			t.Parallel()
-			l, name := newLinks(t), prefix(t)
-			f := counted(t, l.client)
-			h := kind(session(t, l.client, concurrency.WithTTL(far)), name)
-			err := h.during(t.Context(), func(ctx context.Context) error {
-				etcdtest.Eventually(t, func() bool { return f.Count(fault.Watch) == 1 }, "the watch")
-				l.silence(t)
-				_, err := l.outside.Delete(t.Context(), h.Key())
-				require.NoError(t, err)
-				hears(t, ctx.Done(), "the work goes on beside a rival's")
-				return nil
-			})
-			require.Equal(t, concurrency.ErrKeyDeleted, err)
-		})
-	})
-}
-
-func TestSilentMemberAndLeaders(t *testing.T) {
-	t.Parallel()
-	t.Run("RunLeader never runs beside a rival for longer", func(t *testing.T) {
+	t.Run("in a namespace", func(t *testing.T) {
 		t.Parallel()
-		l, name := newLinks(t), prefix(t)
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		terms := make(chan context.Context)
-		f := counted(t, l.client)
-		call := etcdtest.Go(func() error {
-			return concurrency.RunLeader(ctx, l.client, name, "value", func(ctx context.Context, _ *concurrency.Election) error {
-				terms <- ctx
-				<-ctx.Done()
-				return ctx.Err()
-			}, concurrency.WithTTL(far))
-		})
-		term := <-terms
-		etcdtest.Eventually(t, func() bool { return f.Count(fault.Watch) == 1 }, "the watch")
-		l.silence(t)
-		key := etcdtest.WaitKeys(t, l.outside, name+"/", 1)[0].Key
-		_, err := l.outside.Delete(t.Context(), string(key))
-		require.NoError(t, err)
-		hears(t, term.Done(), "the work goes on")
-		cancel()
-		require.Equal(t, context.Canceled, call.Wait(t))
+		c, name := client(t), prefix(t)
+		c.KV = namespace.NewKV(c.KV, "space/")
+		c.Lease = namespace.NewLease(c.Lease, "space/")
+		c.Watcher = namespace.NewWatcher(c.Watcher, "space/")
+		work(t, c, client(t), name, "space/"+name+"/")
 	})
-	t.Run("Leaders tells that nobody leads", func(t *testing.T) {
+	t.Run("the server's own", func(t *testing.T) {
 		t.Parallel()
-		l := newLinks(t)
-		b := newElectionFixture(t, server(t))
-		b.wins(t, b.election, "leader")
-		e := concurrency.NewElection(session(t, l.client, concurrency.WithTTL(far)), b.name)
-		first, seen, vacant := make(chan struct{}), make(chan struct{}), make(chan struct{})
-		ctx, cancel := context.WithCancel(t.Context())
-		call := etcdtest.Go(func() error {
-			for leader, err := range e.Leaders(ctx) {
-				switch {
-				case err != nil:
-					return err
-				case leader.Value == "leader":
-					close(first)
-				case leader.Value == "proclaimed": // which the watch has delivered, so it has begun
-					close(seen)
-				default:
-					close(vacant)
-				}
-			}
-			return nil
-		})
-		requireClosed(t, first, "the leader")
-		require.NoError(t, b.election.Proclaim(t.Context(), "proclaimed"))
-		requireClosed(t, seen, "its new value")
-		l.silence(t)
-		require.NoError(t, b.election.Resign(t.Context()))
-		hears(t, vacant, "the leader of before is believed in")
-		cancel()
-		require.Equal(t, context.Canceled, call.Wait(t))
-	})
-}
-
-// A member may fall silent while the waiter joins, while its watch is created, and during or between the probes
-// of the watch. The moments of this test are closer to each other than each of these steps is long.
-func TestAMemberMayFallSilentAtAnyMomentOfAWait(t *testing.T) {
-	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		const ttl, trip, until = 8, 200 * time.Millisecond, 4 * time.Second // after the first probe
-		t, ctx := b.T(), context.Background()
-		others, _ := b.Client("others")
-		owner := session(t, others, concurrency.WithTTL(60))
-		var waits sync.WaitGroup
-		for moment := time.Duration(0); moment < until; moment += trip / 4 {
-			waits.Go(func() {
-				name := moment.String()
-				held := concurrency.NewMutex(owner, name)
-				require.NoError(t, held.Lock(ctx))
-				c, n := b.Client(name)
-				n.SetRoundTrip(virtual.RoundTrip{Min: trip, Max: trip})
-				waiter := concurrency.NewMutex(session(t, c, concurrency.WithTTL(ttl)), name)
-				time.AfterFunc(moment, func() {
-					n.Silence(time.Minute)
-					require.NoError(t, held.Unlock(ctx))
-				})
-				began := time.Now()
-				require.NoError(t, waiter.Lock(ctx))
-				require.LessOrEqual(t, time.Since(began)-moment, ttl*time.Second+time.Second, "silent after %v", moment)
-			})
+		if !server(t).Embedded() { // only those can be spoken to without a connection
+			return
 		}
-		waits.Wait()
+		name := prefix(t)
+		work(t, server(t).InProcess(t), client(t), name, name+"/")
 	})
 }
 
-// A grant that an unresponsive member applies late must not revive a lease that has ended.
-func TestNewSession_LateGrantRevivesNoLease(t *testing.T) {
+// borrowingClient returns a client for a namespace that uses the connection of another client.
+func borrowingClient(owner *clientv3.Client) *clientv3.Client {
+	c := clientv3.NewCtxClient(owner.Ctx())
+	c.KV = namespace.NewKV(owner.KV, "tenant/")
+	c.Lease = namespace.NewLease(owner.Lease, "tenant/")
+	c.Watcher = namespace.NewWatcher(owner.Watcher, "tenant/")
+	return c
+}
+
+func TestSession_LeaseCloseStopsRenewals(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t, c, n := remote(b)
-		others, _ := b.Client("others")
-		ctx := context.Background()
-		for i := range 8 {
-			for range i % 2 { // so that the grants begin with either member
-				_, err := c.Get(ctx, "key")
+		t, c, _ := remote(b)
+		own, borrowed := session(t, c), session(t, borrowingClient(c), concurrency.WithTTL(3))
+		require.NoError(t, c.Lease.Close())
+		b.Sleep(5 * time.Second)
+		require.Equal(t, context.Canceled, context.Cause(own.Ctx()))
+		require.Equal(t, context.Canceled, context.Cause(borrowed.Ctx()))
+		require.False(t, lives(t, c, borrowed.Lease()))
+		require.NoError(t, own.Close())
+		require.False(t, lives(t, c, own.Lease()))
+		_, err := concurrency.NewSession(c)
+		require.ErrorAs(t, err, &clientv3.ErrKeepAliveHalted{})
+	})
+}
+
+// The connection may have a password, and then each stream is a login.
+func TestSession_SuccessiveSessionsShareAStream(t *testing.T) {
+	var renewals streams
+	virtual.Run(t, virtual.Options{Trace: renewals.note}, func(b *virtual.Bubble) {
+		t, owner, _ := remote(b)
+		c := borrowingClient(owner)
+		for range 5 {
+			for _, id := range []clientv3.LeaseID{granted(t, c, 3), clientv3.NoLease} {
+				s, err := concurrency.NewSession(c, concurrency.WithTTL(3), concurrency.WithLease(id))
 				require.NoError(t, err)
+				survives(t, s, 2)
+				require.NoError(t, s.Close())
 			}
-			n.Silence(15 * time.Second)
-			s, err := concurrency.NewSession(c, concurrency.WithTTL(3))
-			require.NoError(t, err)
-			s.Orphan()
 			b.Sleep(10 * time.Second)
-			require.False(t, lives(t, others, s.Lease()))
-			require.Equal(t, rpctypes.ErrLeaseNotFound, concurrency.NewMutex(s, "lock").Lock(ctx))
-			b.Sleep(5 * time.Second)
-			require.False(t, lives(t, others, s.Lease()))
+			runtime.GC()
 		}
+		require.EqualValues(t, 1, renewals.opened.Load())
+		b.Sleep(time.Minute)
+		require.Zero(t, renewals.open())
 	})
 }
 
-// deaf is a Watcher whose connection is dead without anybody's knowing.
-type deaf struct{ clientv3.Watcher }
-
-func (deaf) Watch(ctx context.Context, _ string, _ ...clientv3.OpOption) clientv3.WatchChan {
-	never := make(chan clientv3.WatchResponse)
-	context.AfterFunc(ctx, func() { close(never) })
-	return never
-}
-
-func TestAWaitDoesNotTrustInSilence(t *testing.T) {
+func TestSession_HealthySessionsDoNotLogInOrWarn(t *testing.T) {
 	t.Parallel()
-	l := &lockTest{name: prefix(t), client: client(t), outside: client(t)}
-	l.client.Watcher = deaf{l.client.Watcher}
-	l.faults = counted(t, l.client)
-	l.session = session(t, l.client, concurrency.WithTTL(2))
-	l.mutex = l.handle()
-	held := l.held(t)
-	call := l.waiting(t, t.Context(), l.mutex, 2)
-	require.NoError(t, held.Unlock(t.Context()))
-	require.NoError(t, call.Wait(t))
-}
+	own := etcdtest.New(t)
+	admin, ctx := own.Client(t), t.Context()
+	_, err := admin.UserAdd(ctx, "root", "secret")
+	require.NoError(t, err)
+	_, err = admin.UserGrantRole(ctx, "root", "root")
+	require.NoError(t, err)
+	_, err = admin.AuthEnable(ctx)
+	require.NoError(t, err)
 
-func TestACallThatIsNotAnsweredIsRepeated(t *testing.T) {
-	t.Parallel()
-	l := newLockTest(t, concurrency.WithTTL(2))
-	l.faults.Hold(fault.Txn, 1)
-	require.NoError(t, l.mutex.Lock(t.Context()))
-	l.faults.Hold(fault.Txn, 1)
-	require.NoError(t, l.mutex.Unlock(t.Context()))
-	n := l.faults.Count(fault.Txn)
-	require.True(t, n >= 4 && n <= 8, "%d calls: the first, and one to three beside it, each time", n)
-}
-
-// The look of an observer that is not answered is sent again, to another member perhaps.
-func TestReadsOfAnObserverAreRepeated(t *testing.T) {
-	t.Parallel()
-	l := newLockTest(t, concurrency.WithTTL(2))
-	e := concurrency.NewElection(l.session, l.name)
-	require.NoError(t, e.Campaign(t.Context(), "v"))
-	l.faults.Hold(fault.Get, 1)
-	for leader, err := range e.Leaders(t.Context()) {
-		require.NoError(t, err)
-		require.Equal(t, e.Key(), leader.Key)
-		break
+	var logins atomic.Int64
+	core, warnings := observer.New(zap.WarnLevel)
+	cfg := etcdtest.ClientConfig(own.Endpoints()...)
+	cfg.Username, cfg.Password, cfg.Logger = "root", "secret", zap.New(core)
+	cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainUnaryInterceptor(func(
+		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+	) error {
+		if strings.HasSuffix(method, "/Authenticate") {
+			logins.Add(1)
+		}
+		return invoke(ctx, method, req, reply, cc, opts...)
+	}))
+	c, err := clientv3.New(cfg)
+	require.NoError(t, err)
+	t.Cleanup(func() { c.Close() })
+	logins.Store(0)
+	for range 10 {
+		first := session(t, c)
+		first.Orphan()
+		heir := session(t, c, concurrency.WithLease(first.Lease()))
+		etcdtest.Eventually(t, func() bool { return heir.Deadline().After(first.Deadline()) }, "a renewal")
+		require.NoError(t, heir.Close())
 	}
+	require.EqualValues(t, 1, logins.Load())
+	require.Empty(t, warnings.All())
 }

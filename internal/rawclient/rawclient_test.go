@@ -1,18 +1,24 @@
 package rawclient
 
 import (
+	"context"
+	"net"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/namespace"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // A program may replace client.KV and client.Lease, or only the gRPC clients behind them.
-func TestWhatAProgramHasReplacedStaysInUse(t *testing.T) {
-	client, err := v3.New(v3.Config{Endpoints: []string{"127.0.0.1:1"}}) // it never connects
-	require.NoError(t, err)
+func TestClient_ReplacedAPIsStayInUse(t *testing.T) {
+	client, _ := leaderless(t)
 	raw := New(client)
 	kv, lease := client.KV, client.Lease
 	defer func() {
@@ -34,4 +40,69 @@ func TestWhatAProgramHasReplacedStaysInUse(t *testing.T) {
 	client.KV, client.Lease = struct{ v3.KV }{}, struct{ v3.Lease }{}
 	require.Equal(t, client.KV, raw.KV())
 	require.Equal(t, client.Lease, raw.Lease())
+}
+
+// serve starts a gRPC server that handles all methods alike, and returns its address.
+func serve(t *testing.T, handle func(grpc.ServerStream) error) string {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	handler := grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error { return handle(stream) })
+	server := grpc.NewServer(handler)
+	t.Cleanup(server.Stop)
+	go server.Serve(l)
+	return l.Addr().String()
+}
+
+func TestClient_SendsRequestsOnce(t *testing.T) {
+	client, requests := leaderless(t)
+	raw := New(client)
+	_, err := raw.KV().Get(t.Context(), "key")
+	require.Equal(t, rpctypes.ErrNoLeader, err)
+	_, err = raw.Lease().TimeToLive(t.Context(), 1)
+	require.Equal(t, rpctypes.ErrNoLeader, err)
+	require.EqualValues(t, 2, requests.Load())
+}
+
+func TestClient_NewWatcher(t *testing.T) {
+	client, _ := leaderless(t)
+	require.NotNil(t, New(client).NewWatcher())
+	client.Watcher = namespace.NewWatcher(client.Watcher, "name/")
+	require.Nil(t, New(client).NewWatcher())
+}
+
+func TestTooLargeToSend(t *testing.T) {
+	large := &pb.RangeResponse{Kvs: []*mvccpb.KeyValue{{Value: make([]byte, 100)}}}
+	for name, test := range map[string]struct {
+		server []grpc.ServerOption
+		client []grpc.CallOption
+		unsent bool
+	}{
+		"request":                {client: []grpc.CallOption{grpc.MaxCallSendMsgSize(1)}, unsent: true},
+		"response at the client": {client: []grpc.CallOption{grpc.MaxCallRecvMsgSize(1)}},
+		"response at the server": {server: []grpc.ServerOption{grpc.MaxSendMsgSize(1)}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l, err := net.Listen("tcp", "127.0.0.1:0")
+			require.NoError(t, err)
+			server := grpc.NewServer(test.server...)
+			defer server.Stop()
+			pb.RegisterKVServer(server, &fixedRange{resp: large})
+			go server.Serve(l)
+			kv := pb.NewKVClient(dialer(t, l.Addr().String()).ActiveConnection())
+			_, err = kv.Range(t.Context(), &pb.RangeRequest{Key: []byte("key")}, test.client...)
+			require.Equal(t, codes.ResourceExhausted, status.Code(err))
+			require.Equal(t, test.unsent, TooLargeToSend(err), err)
+		})
+	}
+}
+
+// fixedRange is a server that has the same response to all reads.
+type fixedRange struct {
+	pb.UnimplementedKVServer
+
+	resp *pb.RangeResponse
+}
+
+func (f *fixedRange) Range(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error) {
+	return f.resp, nil
 }

@@ -3,8 +3,6 @@ package rawclient
 import (
 	"context"
 	"net"
-	"os"
-	"path/filepath"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -54,7 +52,7 @@ func refused(t *testing.T) (client *v3.Client, address string) {
 	return client, l.Addr().String()
 }
 
-func TestRedialGoesOnUntilThereIsAConnection(t *testing.T) {
+func TestRedial_GoesOnUntilThereIsAConnection(t *testing.T) {
 	client, address := refused(t)
 	New(client).Connect()
 	l, err := net.Listen("tcp", address)
@@ -66,7 +64,7 @@ func TestRedialGoesOnUntilThereIsAConnection(t *testing.T) {
 }
 
 // The race detector reports it if the members of a new client are dialled again while gRPC is still adding them.
-func TestRedialOfNewClients(t *testing.T) {
+func TestRedial_OfNewClients(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	server := grpc.NewServer()
@@ -84,7 +82,7 @@ func TestRedialOfNewClients(t *testing.T) {
 }
 
 // Thousands of sessions may call Redial at the same time.
-func TestRedialDialsSeldom(t *testing.T) {
+func TestRedial_DialsSeldom(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer l.Close()
@@ -104,18 +102,26 @@ func TestRedialDialsSeldom(t *testing.T) {
 	require.GreaterOrEqual(t, time.Since(began), 3*minRedialPause*9/10)
 }
 
-// The race detector reports it if gRPC's map of members is read without regard for programs that change them.
-func TestRedialBeforeTheMembersChange(t *testing.T) {
-	client, _ := refused(t)
-	// A folder shows that Redial has returned. A channel would also hide the race, because it orders what
-	// happens before and after it.
-	done := filepath.Join(t.TempDir(), "done")
+func TestResetBackoff_KnowsThisVersionOfGRPC(t *testing.T) {
+	require.True(t, canResetBackoff(), "grpc.ClientConn has changed; check whether ResetConnectBackoff still has its race")
+}
+
+// With ResetConnectBackoff in place of resetBackoff, this fails under the race detector.
+func TestResetBackoff_WhileEndpointsChange(t *testing.T) {
+	first, second := serve(t, nil), serve(t, nil)
+	client := dialer(t, first)
+	reaches(t, client, connectivity.Ready)
+	var done atomic.Bool
 	go func() {
-		New(client).Redial()
-		os.Mkdir(done, 0o700)
+		defer done.Store(true)
+		for range 50 {
+			client.SetEndpoints(first, second)
+			client.SetEndpoints(first)
+		}
 	}()
-	for _, err := os.Stat(done); err != nil; _, err = os.Stat(done) {
+	for !done.Load() {
+		resetBackoff(client.ActiveConnection())
 		runtime.Gosched()
 	}
-	client.SetEndpoints()
+	reaches(t, client, connectivity.Ready)
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	v3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -39,10 +40,10 @@ func (s *sent) call() (n int, end func()) {
 
 // A third of the patience, then intervals that double up to the patience, three calls each time. Each
 // interval is up to a tenth shorter at random. The first call is not called off: its answer is as good.
-func TestACallIsRepeatedBesideTheFirst(t *testing.T) {
+func TestCall_HedgingSchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &sent{began: time.Now()}
-		answer, err := Do(t.Context(), 6*time.Second, nil, func(ctx context.Context) (int, error) {
+		answer, err := Call(t.Context(), newCaller(6*time.Second), func(ctx context.Context) (int, error) {
 			n, end := s.call()
 			defer end()
 			if n == 1 {
@@ -67,7 +68,7 @@ func TestACallIsRepeatedBesideTheFirst(t *testing.T) {
 
 // Calls that begin together and are silent are not repeated in the same instant, because no calls of
 // another are to come between those of one.
-func TestCallsThatBeganTogetherAreRepeatedApart(t *testing.T) {
+func TestCall_HedgesAreSpread(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &sent{began: time.Now()}
 		var calls sync.WaitGroup
@@ -75,7 +76,7 @@ func TestCallsThatBeganTogetherAreRepeatedApart(t *testing.T) {
 			calls.Go(func() {
 				ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 				defer cancel()
-				_, err := Do(ctx, 6*time.Second, nil, func(ctx context.Context) (int, error) {
+				_, err := Call(ctx, newCaller(6*time.Second), func(ctx context.Context) (int, error) {
 					n, end := s.call()
 					defer end()
 					<-ctx.Done()
@@ -94,10 +95,10 @@ func TestCallsThatBeganTogetherAreRepeatedApart(t *testing.T) {
 }
 
 // A call that returns a transient error is repeated. Nothing is sent beside it while calls return.
-func TestNothingIsSentBesideACallThatComesBack(t *testing.T) {
+func TestCall_NoHedgeWhileRetrying(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &sent{began: time.Now()}
-		_, err := Do(t.Context(), 6*time.Second, nil, func(ctx context.Context) (int, error) {
+		_, err := Call(t.Context(), newCaller(6*time.Second), func(ctx context.Context) (int, error) {
 			n, end := s.call()
 			defer end()
 			switch spent := time.Since(s.began); {
@@ -119,12 +120,12 @@ func TestNothingIsSentBesideACallThatComesBack(t *testing.T) {
 	})
 }
 
-func TestTheFirstAnswerCounts(t *testing.T) {
+func TestCall_FirstResponseCounts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &sent{began: time.Now()}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		answer, err := Do(ctx, 6*time.Second, nil, func(ctx context.Context) (int, error) {
+		answer, err := Call(ctx, newCaller(6*time.Second), func(ctx context.Context) (int, error) {
 			n, end := s.call()
 			defer end()
 			switch n {
@@ -147,14 +148,14 @@ func TestTheFirstAnswerCounts(t *testing.T) {
 	})
 }
 
-// gRPC takes the members in turn, for all calls of a client. One of them may come between any two calls of one Do.
-func TestACallReachesAnotherMemberThanTheSilentOne(t *testing.T) {
+// gRPC takes the members in turn, for all calls of a client. One of them may come between any two calls of one Call.
+func TestCall_ReachesAnotherMember(t *testing.T) {
 	const patience, none = 6 * time.Second, 0
 	for _, before := range []int{0, 1} { // calls of others after the first call
-		for _, between := range []int{none, 2, 3} { // the call of this Do after which another one comes
+		for _, between := range []int{none, 2, 3} { // the call of this Call after which another one comes
 			synctest.Test(t, func(t *testing.T) {
 				s := &sent{began: time.Now()}
-				_, err := Do(t.Context(), patience, nil, func(ctx context.Context) (int, error) {
+				_, err := Call(t.Context(), newCaller(patience), func(ctx context.Context) (int, error) {
 					n, end := s.call()
 					defer end()
 					turn := n - 1
@@ -176,18 +177,18 @@ func TestACallReachesAnotherMemberThanTheSilentOne(t *testing.T) {
 	}
 }
 
-func TestACallThatIsOfNoUse(t *testing.T) {
+func TestCall_CanceledContext(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	for range 100 {
-		_, err := Do(ended, time.Hour, nil, func(context.Context) (int, error) {
+		_, err := Call(ended, newCaller(time.Hour), func(context.Context) (int, error) {
 			t.Error("it was sent")
 			return 0, nil
 		})
 		require.Equal(t, context.Canceled, err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	_, err := Do(ctx, time.Hour, nil, func(context.Context) (int, error) {
+	_, err := Call(ctx, newCaller(time.Hour), func(context.Context) (int, error) {
 		cancel()
 		return 0, errors.New("called off")
 	})
@@ -196,13 +197,13 @@ func TestACallThatIsOfNoUse(t *testing.T) {
 
 // The session that a call ends with lives on, and so would what waits for its end, or for the
 // time at which the call would have been repeated.
-func TestACallThatWasAnsweredLeavesNothing(t *testing.T) {
+func TestCall_LeaksNothing(t *testing.T) {
 	until, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	const n = 10_000
 	calls := func() int64 {
 		for range n {
-			_, err := Do(until, time.Hour, nil, func(context.Context) (int, error) { return 0, nil })
+			_, err := Call(until, newCaller(time.Hour), func(context.Context) (int, error) { return 0, nil })
 			require.NoError(t, err)
 		}
 		runtime.GC()
@@ -218,6 +219,7 @@ func TestACallThatWasAnsweredLeavesNothing(t *testing.T) {
 func TestTransient(t *testing.T) {
 	for _, err := range []error{
 		rpctypes.ErrNoLeader, rpctypes.ErrTimeoutDueToLeaderFail, rpctypes.ErrTooManyRequests,
+		rpctypes.ErrGRPCNotSupportedForLearner, rpctypes.Error(rpctypes.ErrGRPCNotSupportedForLearner),
 		context.DeadlineExceeded, context.Canceled, status.Error(codes.Internal, "a stream was reset"),
 		status.Error(codes.Unavailable, "connection refused"), status.Error(codes.Unknown, "raft proposal dropped"),
 		status.Error(codes.Unknown, "raft: stopped"), status.Error(codes.Unknown, "context deadline exceeded"),
@@ -230,4 +232,47 @@ func TestTransient(t *testing.T) {
 	} {
 		require.False(t, Transient(err), err)
 	}
+}
+
+func TestAnswered(t *testing.T) {
+	tooLarge := func(text string) error {
+		return status.Error(codes.ResourceExhausted, text+" larger than max (2 vs. 1)")
+	}
+	for _, err := range []error{rpctypes.ErrRequestTooLarge, rpctypes.ErrTooManyOps, tooLarge("trying to send message")} {
+		require.True(t, Answered(err), err)
+	}
+	for _, err := range []error{
+		rpctypes.ErrTimeout, rpctypes.ErrNoSpace, context.Canceled,
+		tooLarge("grpc: trying to send message"), tooLarge("grpc: received message"),
+	} {
+		require.False(t, Answered(err), err)
+	}
+}
+
+func TestCaller_Cancel(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		caller, requests := newCaller(time.Hour), 0
+		time.AfterFunc(time.Second, caller.Cancel)
+		for range 2 {
+			_, err := Call(t.Context(), caller, func(ctx context.Context) (int, error) {
+				requests++
+				return 0, respondAfter(time.Minute)(ctx)
+			})
+			require.Equal(t, context.Canceled, err)
+		}
+		require.Equal(t, 1, requests)
+		require.Empty(t, caller.inFlight)
+	})
+}
+
+func TestCall_Allocations(t *testing.T) {
+	caller := newCaller(time.Hour)
+	allocs := testing.AllocsPerRun(100, func() {
+		_, _ = Call(t.Context(), caller, func(context.Context) (int, error) { return 0, nil })
+	})
+	require.LessOrEqual(t, allocs, 5.0)
+}
+
+func newCaller(patience time.Duration) *Caller {
+	return &Caller{Client: NewClient(&v3.Client{}), Patience: patience}
 }

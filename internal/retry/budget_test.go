@@ -1,0 +1,114 @@
+package retry
+
+import (
+	"context"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+)
+
+// load makes the given number of calls on each of several goroutines, and returns the requests per call.
+func load(t *testing.T, caller *Caller, goroutines, calls int, serve func(context.Context) error) float64 {
+	var requests atomic.Int64
+	var all sync.WaitGroup
+	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+	defer cancel()
+	for range goroutines {
+		all.Go(func() {
+			for range calls {
+				_, err := Call(ctx, caller, func(ctx context.Context) (int64, error) {
+					return requests.Add(1), serve(ctx)
+				})
+				assert.NoError(t, err)
+			}
+		})
+	}
+	all.Wait()
+	ratio := float64(requests.Load()) / float64(goroutines*calls)
+	t.Logf("%d goroutines: %.2f requests per call", goroutines, ratio)
+	return ratio
+}
+
+func respondAfter(d time.Duration) func(context.Context) error {
+	return func(ctx context.Context) error {
+		Sleep(ctx, d)
+		return ctx.Err()
+	}
+}
+
+func TestBudget_SlowServer(t *testing.T) {
+	for _, goroutines := range []int{1, 10, 600} {
+		synctest.Test(t, func(t *testing.T) {
+			ratio := load(t, newCaller(10*time.Second), goroutines, 600/goroutines, respondAfter(5*time.Second))
+			require.Less(t, ratio, 1.2)
+		})
+	}
+}
+
+// Like etcd, this server goes on working on a request that has timed out.
+func TestBudget_BacklogOfTimeoutsDrains(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const timeout = 7 * time.Second
+		var mu sync.Mutex
+		var idleAt time.Time
+		ratio := load(t, newCaller(10*time.Second), 1000, 1, func(ctx context.Context) error {
+			mu.Lock()
+			backlog := max(time.Until(idleAt), 0) + 20*time.Millisecond
+			idleAt = time.Now().Add(backlog)
+			mu.Unlock()
+			Sleep(ctx, min(backlog, timeout))
+			if backlog > timeout {
+				return rpctypes.ErrTimeout
+			}
+			return ctx.Err()
+		})
+		require.Less(t, ratio, 2.0, "two thirds time out and need one retry")
+	})
+}
+
+func TestBudget_CallsGetPastAnUnresponsiveMember(t *testing.T) {
+	for _, drained := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			caller := newCaller(9 * time.Second)
+			if drained {
+				load(t, caller, 20, 1, respondAfter(time.Minute))
+			}
+			var turn atomic.Int64
+			began := time.Now()
+			// The first 300 requests reach the unresponsive member.
+			load(t, caller, 1000, 1, func(ctx context.Context) error {
+				if turn.Add(1) <= 300 {
+					<-ctx.Done()
+				}
+				return respondAfter(rand.N(10 * time.Millisecond))(ctx)
+			})
+			require.Less(t, time.Since(began), HedgeAfter(caller.Patience)+100*time.Millisecond)
+		})
+	}
+}
+
+func TestBudget_LongOutage(t *testing.T) {
+	for _, goroutines := range []int{1, 100} {
+		synctest.Test(t, func(t *testing.T) {
+			caller, over := newCaller(9*time.Second), time.Now().Add(10*time.Minute)
+			var inFlight atomic.Int64
+			ratio := load(t, caller, goroutines, 1, func(ctx context.Context) error {
+				assert.LessOrEqual(t, inFlight.Add(1), int64(7*goroutines))
+				defer inFlight.Add(-1)
+				if time.Now().Before(over) {
+					<-ctx.Done()
+				}
+				return ctx.Err()
+			})
+			require.Less(t, ratio*float64(goroutines), 1100.0, "one request a second, and four for each call")
+			require.LessOrEqual(t, time.Since(over), caller.Patience)
+		})
+	}
+}

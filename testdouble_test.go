@@ -1,0 +1,72 @@
+package concurrency_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
+)
+
+// keepAliveDouble implements only Grant and KeepAlive. Its other methods panic.
+type keepAliveDouble struct {
+	clientv3.Lease
+
+	responses chan *clientv3.LeaseKeepAliveResponse
+	err       error // from KeepAlive
+}
+
+func (*keepAliveDouble) Grant(context.Context, int64) (*clientv3.LeaseGrantResponse, error) {
+	return &clientv3.LeaseGrantResponse{ID: 1}, nil
+}
+
+func (d *keepAliveDouble) KeepAlive(context.Context, clientv3.LeaseID) (<-chan *clientv3.LeaseKeepAliveResponse, error) {
+	return d.responses, d.err
+}
+
+func clientWithDouble(t *testing.T) (*clientv3.Client, *keepAliveDouble) {
+	c := clientv3.NewCtxClient(t.Context())
+	double := &keepAliveDouble{responses: make(chan *clientv3.LeaseKeepAliveResponse)}
+	c.Lease = double
+	return c, double
+}
+
+func TestSession_TestDoubleEndsWithItsChannel(t *testing.T) {
+	for _, id := range []clientv3.LeaseID{clientv3.NoLease, 1} {
+		synctest.Test(t, func(t *testing.T) {
+			c, double := clientWithDouble(t)
+			s, err := concurrency.NewSession(c, concurrency.WithLease(id))
+			require.NoError(t, err)
+			double.responses <- &clientv3.LeaseKeepAliveResponse{}
+			time.Sleep(10 * s.TTL())
+			require.NoError(t, s.Health())
+			close(double.responses)
+			synctest.Wait()
+			require.Equal(t, concurrency.ErrLeaseGone, context.Cause(s.Ctx()))
+		})
+	}
+}
+
+func TestSession_TestDoubleWithAServerKeepsTheDeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, double := clientWithDouble(t)
+		s, err := concurrency.NewSession(c)
+		require.NoError(t, err)
+		double.responses <- &clientv3.LeaseKeepAliveResponse{ResponseHeader: &pb.ResponseHeader{ClusterId: 1}}
+		time.Sleep(s.TTL())
+		require.Equal(t, concurrency.ErrDeadline, context.Cause(s.Ctx()))
+	})
+}
+
+func TestNewSession_ReturnsTheErrorOfATestDouble(t *testing.T) {
+	c, double := clientWithDouble(t)
+	double.err = errors.New("injected")
+	_, err := concurrency.NewSession(c)
+	require.Equal(t, double.err, err)
+}
