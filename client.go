@@ -45,7 +45,7 @@ func stateOf(client *v3.Client) *clientState {
 		return &clientState{
 			renewals: keepalive.New(conn.Client),
 			conn:     conn,
-			watches:  watch.New(client, conn.Redial),
+			watches:  watch.NewWatches(client, conn),
 		}
 	})
 }
@@ -62,7 +62,7 @@ func (s *clientState) slotsOf(id v3.LeaseID) *slots {
 // idleStreamTimeout is how long a client with a password keeps its streams after its last session.
 const idleStreamTimeout = time.Minute
 
-// keepStreams keeps the client's streams open for the next session. etcd's client logs in for each new
+// keepStreams keeps the renewal streams open for the next session. etcd's client logs in for each new
 // stream, which would otherwise cost a program with a session per lock a password check per lock.
 func (s *clientState) keepStreams() {
 	s.mu.Lock()
@@ -71,9 +71,9 @@ func (s *clientState) keepStreams() {
 		s.idle.Reset(idleStreamTimeout)
 		return
 	}
-	releaseRenewals := s.renewals.Retain()
+	release := s.renewals.Retain()
 	s.idle = time.AfterFunc(idleStreamTimeout, func() {
-		releaseRenewals()
+		release()
 		runtime.KeepAlive(s) // the registry alone would let the next session start over
 	})
 }

@@ -22,7 +22,7 @@ import (
 )
 
 // A client may be wrapped: all calls go through its interfaces.
-func TestWrappedClients(t *testing.T) {
+func TestSession_WrappedClients(t *testing.T) {
 	t.Parallel()
 	work := func(t *testing.T, c, outside *clientv3.Client, name, key string) {
 		ctx := t.Context()

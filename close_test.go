@@ -18,7 +18,7 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
-func TestCloseContext(t *testing.T) {
+func TestSession_CloseContext(t *testing.T) {
 	t.Parallel()
 	t.Run("revokes the lease", func(t *testing.T) {
 		t.Parallel()
@@ -42,7 +42,7 @@ func TestCloseContext(t *testing.T) {
 	})
 }
 
-func TestOrphan(t *testing.T) {
+func TestSession_Orphan(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	t.Run("leaves the lease, which expires after at most its TTL", func(t *testing.T) {
@@ -102,7 +102,7 @@ func TestOrphan(t *testing.T) {
 }
 
 // The wait depends neither on responses about the key nor on the revocation.
-func TestCloseEndsWaitsBeforeItIsAnswered(t *testing.T) {
+func TestSession_CloseEndsWaitsBeforeItIsAnswered(t *testing.T) {
 	t.Parallel()
 	l := newLockTest(t, concurrency.WithTTL(600)) // after a third of it the revocation is sent again
 	l.held(t)
@@ -116,7 +116,7 @@ func TestCloseEndsWaitsBeforeItIsAnswered(t *testing.T) {
 	l.waitKeys(t, 1)
 }
 
-func TestCloseRevokesTheLeaseInOneCall(t *testing.T) {
+func TestSession_CloseRevokesTheLeaseInOneCall(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	c, name := client(t), prefix(t)
@@ -131,7 +131,7 @@ func TestCloseRevokesTheLeaseInOneCall(t *testing.T) {
 	require.Equal(t, rpctypes.ErrLeaseNotFound, concurrency.NewMutex(s, name).Lock(ctx))
 }
 
-func TestCloseEndsCallsThatWait(t *testing.T) {
+func TestSession_CloseEndsCallsThatWait(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	c, name := client(t), prefix(t)
@@ -144,7 +144,7 @@ func TestCloseEndsCallsThatWait(t *testing.T) {
 	etcdtest.WaitKeys(t, c, name, 1)
 }
 
-func TestCloseEndsCallsThatHang(t *testing.T) {
+func TestSession_CloseEndsCallsThatHang(t *testing.T) {
 	t.Parallel()
 	c, name := client(t), prefix(t)
 	f := counted(t, c)
@@ -156,7 +156,7 @@ func TestCloseEndsCallsThatHang(t *testing.T) {
 	require.NoError(t, call.Wait(t))
 }
 
-func TestCloseTwiceAtOnce(t *testing.T) {
+func TestSession_CloseTwiceAtOnce(t *testing.T) {
 	t.Parallel()
 	c := client(t)
 	f := counted(t, c)
@@ -170,7 +170,7 @@ func TestCloseTwiceAtOnce(t *testing.T) {
 	require.Equal(t, 2, f.Count(fault.Revoke), "none is called off")
 }
 
-func TestCloseRepeatsOverTransientFaults(t *testing.T) {
+func TestSession_CloseRetriesOverTransientFaults(t *testing.T) {
 	t.Parallel()
 	c := client(t)
 	f := counted(t, c)
@@ -182,7 +182,7 @@ func TestCloseRepeatsOverTransientFaults(t *testing.T) {
 	require.False(t, lives(t, c, s.Lease()))
 }
 
-func TestCloseThatFailedCanBeRepeated(t *testing.T) {
+func TestSession_CloseThatFailedCanBeRetried(t *testing.T) {
 	t.Parallel()
 	c := client(t)
 	f := counted(t, c)
@@ -193,7 +193,7 @@ func TestCloseThatFailedCanBeRepeated(t *testing.T) {
 	require.False(t, lives(t, c, s.Lease()))
 }
 
-func TestCloseEndsWhenTheLeaseMustHaveExpired(t *testing.T) {
+func TestSession_CloseEndsWhenTheLeaseMustHaveExpired(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, n := remote(b)
 		s := session(t, c, concurrency.WithTTL(2))
@@ -203,7 +203,7 @@ func TestCloseEndsWhenTheLeaseMustHaveExpired(t *testing.T) {
 	})
 }
 
-func TestCloseEndsWithTheContextOfTheSession(t *testing.T) {
+func TestSession_CloseEndsWithTheContextOfTheSession(t *testing.T) {
 	t.Parallel()
 	p, c := proxied(t, server(t))
 	given, cancel := context.WithCancel(t.Context())
@@ -216,7 +216,7 @@ func TestCloseEndsWithTheContextOfTheSession(t *testing.T) {
 	require.Equal(t, context.Canceled, call.Wait(t))
 }
 
-func TestCloseOfALeaseThatIsGone(t *testing.T) {
+func TestSession_CloseOfALeaseThatIsGone(t *testing.T) {
 	t.Parallel()
 	c := client(t)
 	s := session(t, c)
@@ -224,7 +224,7 @@ func TestCloseOfALeaseThatIsGone(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-func TestCloseTwice(t *testing.T) {
+func TestSession_CloseTwice(t *testing.T) {
 	t.Parallel()
 	c := client(t)
 	f := counted(t, c)
@@ -234,7 +234,7 @@ func TestCloseTwice(t *testing.T) {
 	require.Equal(t, 1, f.Count(fault.Revoke))
 }
 
-func TestCloseOnAClosedClient(t *testing.T) {
+func TestSession_CloseOnAClosedClient(t *testing.T) {
 	t.Parallel()
 	for _, opt := range []concurrency.SessionOption{
 		concurrency.WithTTL(5), concurrency.WithContext(t.Context()),
@@ -247,7 +247,7 @@ func TestCloseOnAClosedClient(t *testing.T) {
 	}
 }
 
-func TestCloseWhileAFailedAcquisitionCleansUp(t *testing.T) {
+func TestSession_CloseWhileAFailedAcquisitionCleansUp(t *testing.T) {
 	t.Parallel()
 	c, name := client(t), prefix(t)
 	f := counted(t, c)
@@ -282,7 +282,7 @@ func (k *stubborn) Get(
 	return k.KV.Get(context.WithoutCancel(ctx), key, opts...)
 }
 
-func TestCloseWaitsForWhatRunsInTheBackground(t *testing.T) {
+func TestSession_CloseWaitsForWhatRunsInTheBackground(t *testing.T) {
 	t.Parallel()
 	c, name := client(t), prefix(t)
 	kv := &stubborn{KV: c.KV, reached: make(chan struct{}), gate: make(chan struct{})}

@@ -50,7 +50,7 @@ func TestSessionDeadline(t *testing.T) {
 	})
 }
 
-func TestFirstDeadline(t *testing.T) {
+func TestSession_FirstDeadline(t *testing.T) {
 	t.Parallel()
 	c := client(t)
 	f := counted(t, c)
@@ -60,7 +60,7 @@ func TestFirstDeadline(t *testing.T) {
 	require.False(t, s.Deadline().After(answered.Add(s.TTL())), "the lease counts from earlier")
 }
 
-func TestWithSafetyMargin(t *testing.T) {
+func TestSession_WithSafetyMargin(t *testing.T) {
 	t.Parallel()
 	t.Run("gives up this much before the lease could end", func(t *testing.T) {
 		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
@@ -88,7 +88,7 @@ func TestWithSafetyMargin(t *testing.T) {
 	})
 }
 
-func TestSafetyMargin(t *testing.T) {
+func TestSession_SafetyMargin(t *testing.T) {
 	t.Parallel()
 	t.Run("ends the session this much before the lease could end", func(t *testing.T) {
 		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
@@ -144,7 +144,7 @@ func TestSafetyMargin(t *testing.T) {
 	})
 }
 
-func TestSafetyMarginAndWithLease(t *testing.T) {
+func TestSession_SafetyMarginAndWithLease(t *testing.T) {
 	t.Parallel()
 	t.Run("counts from what is left of the lease", func(t *testing.T) {
 		t.Parallel()
@@ -193,7 +193,7 @@ func TestSafetyMarginAndWithLease(t *testing.T) {
 	})
 }
 
-func TestCtxEndsWithTheDeadline(t *testing.T) {
+func TestSession_CtxEndsWithTheDeadline(t *testing.T) {
 	eachKind(t, func(t *testing.T, kind func(*concurrency.Session, string) holder) {
 		for _, asked := range []string{"before", "while"} {
 			t.Run("when nothing can be heard, asked for "+asked, func(t *testing.T) {

@@ -21,7 +21,7 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
 )
 
-func TestRenewalsThroughEtcdsProxy(t *testing.T) {
+func TestRenewal_ThroughEtcdsProxy(t *testing.T) {
 	t.Parallel()
 	c := etcdtest.Dial(t, etcdtest.GRPCProxy(t, server(t).Endpoint(0)))
 	s := session(t, c, concurrency.WithTTL(2))

@@ -9,13 +9,10 @@ import (
 	"weak"
 
 	"github.com/stretchr/testify/require"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	v3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
-	"example.com/etcd/concurrency/internal/watch"
 )
 
 // stopped is a lease of a session as it is in a process that was stopped: the deadline has
@@ -31,7 +28,7 @@ func stopped(t *testing.T) *lease {
 	return l
 }
 
-func TestTheFirstUseOfASessionAfterItsDeadline(t *testing.T) {
+func TestSession_FirstUseOfASessionAfterItsDeadline(t *testing.T) {
 	s, err := NewSession(etcdtest.New(t).Client(t))
 	require.NoError(t, err)
 	require.NoError(t, s.Ctx().Err())
@@ -55,7 +52,7 @@ func TestAHandleLooksAtTheClock(t *testing.T) {
 	require.Empty(t, m.Key())
 }
 
-func TestDeadlineAfterARenewal(t *testing.T) {
+func TestSession_DeadlineAfterARenewal(t *testing.T) {
 	s, err := NewSession(etcdtest.New(t).Client(t))
 	require.NoError(t, err)
 	sent, ttl := time.Now().Add(-time.Second), time.Hour
@@ -68,7 +65,7 @@ func TestDeadlineAfterARenewal(t *testing.T) {
 	require.Equal(t, ErrDeadline, context.Cause(s.Ctx()), "an answer after the deadline comes too late")
 }
 
-func TestALateTimerKeepsNothingAlive(t *testing.T) {
+func TestSession_LateTimerKeepsNothingAlive(t *testing.T) {
 	t.Run("the first look of each kind says that the session has ended", func(t *testing.T) {
 		for how, look := range map[string]func(l *lease) error{
 			"Err":           func(l *lease) error { require.Error(t, l.ctx.Err()); return context.Cause(l.ctx) },
@@ -123,7 +120,7 @@ func (g *granting) Grant(_ context.Context, ttl int64) (*v3.LeaseGrantResponse, 
 
 // etcd's own services open a session for each call, on a client that lives as long as the
 // server does, orphan it and forget it.
-func TestAClientForgetsOrphanedSessions(t *testing.T) {
+func TestSession_ClientForgetsOrphanedSessions(t *testing.T) {
 	client := v3.NewCtxClient(t.Context())
 	client.Lease = &granting{}
 	open := func(n int) {
@@ -152,7 +149,7 @@ func idle(s *Session) {
 	}
 }
 
-func TestTheClientsEndEndsWhatIsUnderWayOnAnOrphanedLease(t *testing.T) {
+func TestSession_ClientCloseCancelsWorkOfOrphan(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	client := v3.NewCtxClient(ctx)
 	client.Lease = &granting{}
@@ -168,7 +165,7 @@ func TestTheClientsEndEndsWhatIsUnderWayOnAnOrphanedLease(t *testing.T) {
 	require.Equal(t, context.Canceled, s.lease.loss())
 }
 
-func TestAReleaseOfAnOrphanEndsWithItsClient(t *testing.T) {
+func TestSession_ReleaseOfAnOrphanEndsWithItsClient(t *testing.T) {
 	client := etcdtest.New(t).Client(t)
 	faults := fault.Wrap(client)
 	t.Cleanup(faults.Clear)
@@ -186,7 +183,7 @@ func TestAReleaseOfAnOrphanEndsWithItsClient(t *testing.T) {
 }
 
 // The end of a client comes to its sessions on a goroutine, which may be late.
-func TestTheFirstLookAfterTheEndOfTheClient(t *testing.T) {
+func TestSession_FirstLookAfterTheEndOfTheClient(t *testing.T) {
 	for range 200 {
 		ctx, cancel := context.WithCancel(t.Context())
 		client := v3.NewCtxClient(ctx)
@@ -202,7 +199,7 @@ func TestTheFirstLookAfterTheEndOfTheClient(t *testing.T) {
 }
 
 // Programs compare contexts, and keep things by them.
-func TestContextsCanBeCompared(t *testing.T) {
+func TestSession_ContextsCanBeCompared(t *testing.T) {
 	l := stopped(t)
 	s := Session{ctx: l.ctx, lease: l}
 	require.True(t, s.Ctx() == s.Ctx())
@@ -211,7 +208,7 @@ func TestContextsCanBeCompared(t *testing.T) {
 
 // etcd's lock service opens a session for each call and forgets it. Another call, whose join has no
 // answer, finds the key by which the first one holds.
-func TestCleanUpLeavesTheLockOfAnEarlierCallAlone(t *testing.T) {
+func TestSession_CleanUpLeavesTheLockOfAnEarlierCallAlone(t *testing.T) {
 	client, ctx := etcdtest.New(t).Client(t), t.Context()
 	f := fault.Wrap(client)
 	lease, err := client.Grant(ctx, 60)
@@ -248,7 +245,7 @@ func TestCleanUpLeavesTheLockOfAnEarlierCallAlone(t *testing.T) {
 }
 
 // The deadline is the latest of what all answers prove.
-func TestTheDeadlineOfAClock(t *testing.T) {
+func TestSession_DeadlineOfAClock(t *testing.T) {
 	begun := time.Now()
 	c := &clock{ttl: 30 * time.Second, margin: time.Second, deadline: begun.Add(29 * time.Second)}
 	sent := func(s time.Duration) time.Time { return begun.Add(s * time.Second) }
@@ -266,7 +263,7 @@ func TestTheDeadlineOfAClock(t *testing.T) {
 	require.Equal(t, sent(49), c.until(), "the session has ended")
 }
 
-func TestNewSessionRefusesOptionsOfRunLeader(t *testing.T) {
+func TestSession_NewSessionRefusesOptionsOfRunLeader(t *testing.T) {
 	_, err := NewSession(v3.NewCtxClient(t.Context()), func(o *sessionOptions) { o.leaders = func(Leader) {} })
 	require.ErrorContains(t, err, "WithLeaders")
 }
@@ -282,7 +279,7 @@ func (d deposed) TimeToLive(ctx context.Context, id v3.LeaseID, opts ...v3.Lease
 	return resp, err
 }
 
-func TestAnAnswerAboutALeaseDuringAnElection(t *testing.T) {
+func TestSession_AnswerAboutALeaseDuringAnElection(t *testing.T) {
 	c := etcdtest.New(t).Client(t)
 	lease, err := c.Grant(t.Context(), 5)
 	require.NoError(t, err)
@@ -294,67 +291,4 @@ func TestAnAnswerAboutALeaseDuringAnElection(t *testing.T) {
 	defer s.Orphan()
 	require.WithinRange(t, s.Deadline(), time.Now(), time.Now().Add(5*time.Second))
 	require.Equal(t, put.Header.Revision, s.lease.since)
-}
-
-// script is a Watcher whose only watch says what the test sends.
-type script struct {
-	v3.Watcher
-	say chan v3.WatchResponse
-}
-
-func (s script) Watch(context.Context, string, ...v3.OpOption) v3.WatchChan { return s.say }
-
-// The watch of an ownership reports the events of others in the queue too. The next wait that takes it
-// over must have seen what it has reported.
-func TestTheWatchOfAnOwnershipIsKeptAtTheRevisionItHasReached(t *testing.T) {
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	client, say := v3.NewCtxClient(ctx), make(chan v3.WatchResponse)
-	client.Watcher = script{say: say}
-	w := watch.New(client, func() {}).Watch(ctx, time.Hour, "line/", 0)
-	defer w.Stop()
-	say <- v3.WatchResponse{Header: &pb.ResponseHeader{Revision: 5}, Created: true}
-	<-w.Events()
-	l := &lease{sessionState: sessionState{ctx: t.Context()}}
-	q := queue{session: &Session{id: 0xa, lease: l}, prefix: "line/"}
-	stands := func() (*etcdtest.Call, context.CancelFunc) {
-		l.kept.Keep(w, 5)
-		ctx, cancel := context.WithCancel(t.Context())
-		return etcdtest.Go(func() error {
-			return q.waitDeleted(ctx, ticket{"line/a", 9}, 10)
-		}), cancel
-	}
-	deleted := func(keys ...string) {
-		resp := v3.WatchResponse{Header: &pb.ResponseHeader{Revision: 20}}
-		for _, key := range keys {
-			rev := int64(12)
-			if key == "line/later" {
-				rev = 14
-			}
-			resp.Events = append(resp.Events, &v3.Event{
-				Type: v3.EventTypeDelete, Kv: &mvccpb.KeyValue{Key: []byte(key), ModRevision: rev},
-			})
-		}
-		say <- resp
-	}
-	call, end := stands()
-	deleted("line/b")
-	deleted() // the one before was taken
-	end()
-	require.Equal(t, context.Canceled, call.Wait(t))
-	require.Nil(t, l.kept.Take("line/", 11))
-	require.Same(t, w, l.kept.Take("line/", 12))
-
-	call, end = stands()
-	defer end()
-	deleted("line/b", "line/a")
-	require.Equal(t, ErrSessionExpired, call.Wait(t))
-	require.Same(t, w, l.kept.Take("line/", 12))
-
-	call, end = stands()
-	defer end()
-	deleted("line/a", "line/later")
-	require.Equal(t, ErrSessionExpired, call.Wait(t))
-	require.Nil(t, l.kept.Take("line/", 13))
-	require.Same(t, w, l.kept.Take("line/", 14))
 }

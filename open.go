@@ -51,6 +51,7 @@ func openLease(ctx context.Context, client *v3.Client, o sessionOptions) (*lease
 	}
 	l.clock.start(l.expire)
 	l.use()
+	releaseWatches := l.state.watches.Retain()
 	detach := context.AfterFunc(leaseAPI, func() {
 		l.expire() // closing the client closes its Lease too, but has a cause of its own
 		l.finish(orphaned)
@@ -62,6 +63,7 @@ func openLease(ctx context.Context, client *v3.Client, o sessionOptions) (*lease
 		}
 		l.finish(contextEnded)
 		detach()
+		releaseWatches()
 		l.unuse()
 	})
 	return l, nil

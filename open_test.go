@@ -17,7 +17,7 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
-func TestNewSessionNamesTheServersThatDoNotAnswer(t *testing.T) {
+func TestNewSession_NamesTheServersThatDoNotAnswer(t *testing.T) {
 	t.Parallel()
 	silent, err := net.Listen("tcp", "127.0.0.1:0") // accepts, and never answers
 	require.NoError(t, err)
@@ -33,7 +33,7 @@ func TestNewSessionNamesTheServersThatDoNotAnswer(t *testing.T) {
 	}
 }
 
-func TestNewSessionIsOneCall(t *testing.T) {
+func TestNewSession_IsOneCall(t *testing.T) {
 	t.Parallel()
 	c := client(t)
 	f := counted(t, c)
@@ -41,7 +41,7 @@ func TestNewSessionIsOneCall(t *testing.T) {
 	require.Equal(t, "Grant 1", f.String())
 }
 
-func TestNewSessionBlocksAtMostForTheTTL(t *testing.T) {
+func TestNewSession_BlocksAtMostForTheTTL(t *testing.T) {
 	t.Parallel()
 	p, c := stalled(t)
 	err := within(t, 3*time.Second, func() error {
@@ -54,7 +54,7 @@ func TestNewSessionBlocksAtMostForTheTTL(t *testing.T) {
 	}
 }
 
-func TestNewSessionWhereNothingListens(t *testing.T) {
+func TestNewSession_WhereNothingListens(t *testing.T) {
 	t.Parallel()
 	c := etcdtest.Dial(t, "http://127.0.0.1:1")
 	err := within(t, 3*time.Second, func() error {
@@ -66,7 +66,7 @@ func TestNewSessionWhereNothingListens(t *testing.T) {
 	require.ErrorContains(t, err, "[http://127.0.0.1:1] (connection TRANSIENT_FAILURE)")
 }
 
-func TestNewSessionOnAClosedClient(t *testing.T) {
+func TestNewSession_OnAClosedClient(t *testing.T) {
 	t.Parallel()
 	c := client(t)
 	c.Close()
@@ -81,7 +81,7 @@ func TestNewSessionOnAClosedClient(t *testing.T) {
 	}
 }
 
-func TestNewSessionOnAClientThatIsClosedMeanwhile(t *testing.T) {
+func TestNewSession_OnAClientThatIsClosedMeanwhile(t *testing.T) {
 	t.Parallel()
 	_, c := stalled(t)
 	f := counted(t, c)
@@ -96,14 +96,14 @@ func TestNewSessionOnAClientThatIsClosedMeanwhile(t *testing.T) {
 	require.Equal(t, context.Canceled, within(t, 5*time.Second, func() error { return call.Wait(t) }))
 }
 
-func TestNewSessionOnALeaseThatDoesNotExist(t *testing.T) {
+func TestNewSession_OnALeaseThatDoesNotExist(t *testing.T) {
 	t.Parallel()
 	s, err := concurrency.NewSession(client(t), concurrency.WithLease(404))
 	require.Equal(t, rpctypes.ErrLeaseNotFound, err)
 	require.Nil(t, s)
 }
 
-func TestNewSessionOnALeaseThatCannotExistHasEnded(t *testing.T) {
+func TestNewSession_OnALeaseThatCannotExistHasEnded(t *testing.T) {
 	t.Parallel()
 	ctx, c, name := t.Context(), client(t), prefix(t)
 	f := counted(t, c)
@@ -131,7 +131,7 @@ func TestNewSessionOnALeaseThatCannotExistHasEnded(t *testing.T) {
 	require.Equal(t, "b", string((<-observed).Kvs[0].Value))
 }
 
-func TestNewSessionPanicsIfAnOptionIsNil(t *testing.T) {
+func TestNewSession_PanicsIfAnOptionIsNil(t *testing.T) {
 	t.Parallel()
 	c := client(t)
 	require.PanicsWithValue(t, "concurrency: NewSession: nil option", func() {
@@ -139,7 +139,7 @@ func TestNewSessionPanicsIfAnOptionIsNil(t *testing.T) {
 	})
 }
 
-func TestNewSessionPanicsIfTheClientIsNil(t *testing.T) {
+func TestNewSession_PanicsIfTheClientIsNil(t *testing.T) {
 	t.Parallel()
 	require.PanicsWithValue(t, "concurrency: NewSession: nil client", func() {
 		concurrency.NewSession(nil)
@@ -147,7 +147,7 @@ func TestNewSessionPanicsIfTheClientIsNil(t *testing.T) {
 }
 
 // What counts all leases has a server of its own.
-func TestNewSessionThatFailsLeavesNoLease(t *testing.T) {
+func TestNewSession_ThatFailsLeavesNoLease(t *testing.T) {
 	t.Parallel()
 	own := etcdtest.New(t)
 	c := own.Client(t)
@@ -181,7 +181,7 @@ func TestNewSessionThatFailsLeavesNoLease(t *testing.T) {
 }
 
 // One of two members answers nothing on an open connection.
-func TestNewSessionBesideASilentMember(t *testing.T) {
+func TestNewSession_WithUnresponsiveMember(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, n := remote(b)
 		for range 20 {

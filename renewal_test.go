@@ -57,7 +57,7 @@ func (s *streams) note(e virtual.Event) {
 
 func (s *streams) open() int { return int(s.opened.Load() - s.ended.Load()) }
 
-func TestTheSessionsOfAClientShareAStream(t *testing.T) {
+func TestRenewal_SessionsOfAClientShareAStream(t *testing.T) {
 	var shared streams
 	virtual.Run(t, virtual.Options{Trace: shared.note}, func(b *virtual.Bubble) {
 		t, c, _ := remote(b)
@@ -79,7 +79,7 @@ func TestTheSessionsOfAClientShareAStream(t *testing.T) {
 	})
 }
 
-func TestALeaseThatWasGivenSharesTheStream(t *testing.T) {
+func TestRenewal_LeaseThatWasGivenSharesTheStream(t *testing.T) {
 	var shared streams
 	virtual.Run(t, virtual.Options{Trace: shared.note}, func(b *virtual.Bubble) {
 		t, c, _ := remote(b)
@@ -92,7 +92,7 @@ func TestALeaseThatWasGivenSharesTheStream(t *testing.T) {
 	})
 }
 
-func TestASessionIsRenewedEveryThirdOfItsLife(t *testing.T) {
+func TestRenewal_SessionIsRenewedEveryThirdOfItsLife(t *testing.T) {
 	const thirds = 300
 	var shared streams
 	virtual.Run(t, virtual.Options{Trace: shared.note}, func(b *virtual.Bubble) {
@@ -103,7 +103,7 @@ func TestASessionIsRenewedEveryThirdOfItsLife(t *testing.T) {
 	require.LessOrEqual(t, shared.asked.Load(), int64(thirds*10/9+1), "each may be a tenth early")
 }
 
-func TestRoundTrips(t *testing.T) {
+func TestRenewal_RoundTrips(t *testing.T) {
 	const ttl = 6
 	for _, trip := range []time.Duration{
 		0, 2 * time.Millisecond, 10 * time.Millisecond, 40 * time.Millisecond,
@@ -121,7 +121,7 @@ func TestRoundTrips(t *testing.T) {
 
 // A session whose grant has an answer that is later than that of the next renewal would be
 // lasts from the first renewal that is answered.
-func TestALateGrantIsRenewedFirst(t *testing.T) {
+func TestRenewal_LateGrantIsRenewedFirst(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, lateGrantIsRenewedFirst)
 }
 
@@ -147,12 +147,12 @@ func lateGrantIsRenewedFirst(b *virtual.Bubble) {
 	survives(t, s, 2)
 }
 
-func TestALateGrantThatIsNotRenewedIsGivenBack(t *testing.T) {
+func TestRenewal_LateGrantThatIsNotRenewedIsGivenBack(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, lateGrantIsGivenBack)
 }
 
 // A renewal that is not answered is no reason to wait for it when NewSession has failed.
-func TestALateGrantThatIsNotRenewedIsGivenBackAtOnce(t *testing.T) {
+func TestRenewal_LateGrantThatIsNotRenewedIsGivenBackAtOnce(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, _ := remote(b)
 		f := counted(t, c)
@@ -195,7 +195,7 @@ func lateGrantIsGivenBack(b *virtual.Bubble) {
 	require.Equal(t, 1, f.Count(fault.Revoke), "it is not left to run out")
 }
 
-func TestRenewalsThatAreRefused(t *testing.T) {
+func TestRenewal_ThatAreRefused(t *testing.T) {
 	for _, code := range []codes.Code{codes.Unavailable, codes.Internal, codes.ResourceExhausted, codes.Unknown, codes.Unauthenticated} {
 		t.Run(code.String(), func(t *testing.T) {
 			var shared streams
@@ -271,7 +271,7 @@ func (s *streams) areRenewed(t *testing.T, all []*concurrency.Session, n *virtua
 // A client has two links to the servers, of which one falls silent without being closed. Which one,
 // the seed decides: that of the stream as often as the other. What else the client sends, when
 // its watches have been silent for as long as its renewals, takes turns with the new streams.
-func TestAMemberThatFallsSilentBesideWatches(t *testing.T) {
+func TestRenewal_UnresponsiveMemberWithWatches(t *testing.T) {
 	for _, by := range []string{"stream", "calls"} {
 		t.Run("renewed by "+by, func(t *testing.T) {
 			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
@@ -306,7 +306,7 @@ func TestAMemberThatFallsSilentBesideWatches(t *testing.T) {
 }
 
 // Responses that other sessions of the client got just before the silence don't hide it.
-func TestAMemberThatFallsSilentBesideOtherSessions(t *testing.T) {
+func TestRenewal_UnresponsiveMemberWithOtherSessions(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, n := remote(b)
 		phase := b.Rand("phases")
@@ -330,7 +330,7 @@ func TestAMemberThatFallsSilentBesideOtherSessions(t *testing.T) {
 
 // A session that lives for less than a round trip asks all members in vain. It takes no stream from
 // the sessions that live for longer.
-func TestASessionOfLessThanARoundTripCostsTheOthersNothing(t *testing.T) {
+func TestRenewal_SessionOfLessThanARoundTripCostsTheOthersNothing(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, n := remote(b)
 		all := sessions(t, c, 8, concurrency.WithTTL(6))
@@ -347,7 +347,7 @@ func TestASessionOfLessThanARoundTripCostsTheOthersNothing(t *testing.T) {
 
 // The calls that a session makes in silence take turns with those of others that are renewed in the same
 // instant. Still one of them reaches the other member.
-func TestAMemberThatFallsSilentBesideOtherSessionsThatAreRenewedByCalls(t *testing.T) {
+func TestRenewal_UnresponsiveMemberWithOtherSessionsThatAreRenewedByCalls(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, n := remote(b)
 		counted(t, c)
@@ -367,7 +367,7 @@ func TestAMemberThatFallsSilentBesideOtherSessionsThatAreRenewedByCalls(t *testi
 
 // A lease that has just expired is not renewed before it is revoked. Who goes on with it does not
 // hold up the other sessions of the client.
-func TestALeaseThatHasExpiredHoldsNobodyUp(t *testing.T) {
+func TestRenewal_LeaseThatHasExpiredHoldsNobodyUp(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, n := remote(b)
 		other, _ := b.Client("other")
@@ -394,7 +394,7 @@ func TestALeaseThatHasExpiredHoldsNobodyUp(t *testing.T) {
 
 // All streams of a client die without a word, while sessions come and go. When new streams work,
 // new sessions live.
-func TestSessionsThatComeAndGoKeepNoDeadStream(t *testing.T) {
+func TestRenewal_SessionsThatComeAndGoKeepNoDeadStream(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, n := remote(b)
 		ctx, cancel := context.WithCancel(context.Background())
@@ -427,7 +427,7 @@ func TestSessionsThatComeAndGoKeepNoDeadStream(t *testing.T) {
 }
 
 // The same with nothing beside. The stream is on the silent link a few times.
-func TestAMemberThatFallsSilent(t *testing.T) {
+func TestRenewal_UnresponsiveMember(t *testing.T) {
 	var shared streams
 	virtual.Run(t, virtual.Options{Trace: shared.note}, func(b *virtual.Bubble) {
 		t, c, n := remote(b)
@@ -445,7 +445,7 @@ func TestAMemberThatFallsSilent(t *testing.T) {
 
 // The renewal of one lease is refused for good, by the end of the stream that it shares
 // with the others.
-func TestARefusedLeaseKeepsTheOthersAlive(t *testing.T) {
+func TestRenewal_RefusedLeaseKeepsTheOthersAlive(t *testing.T) {
 	t.Parallel()
 	if !server(t).Embedded() { // older servers ask for no permission to renew
 		return
@@ -492,7 +492,7 @@ func TestARefusedLeaseKeepsTheOthersAlive(t *testing.T) {
 }
 
 // If a client has no stream of its own, calls run beside each other.
-func TestRenewalsByCalls(t *testing.T) {
+func TestRenewal_ByCalls(t *testing.T) {
 	inBubble := func(f func(t *testing.T, c *clientv3.Client)) func(*testing.T) {
 		return func(t *testing.T) {
 			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
@@ -561,7 +561,7 @@ func (s *silentOnce) KeepAliveOnce(ctx context.Context, id clientv3.LeaseID) (*c
 	return nil, ctx.Err()
 }
 
-func TestManySessions(t *testing.T) {
+func TestRenewal_ManySessions(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, _ := remote(b)
 		all := sessions(t, c, 300, concurrency.WithTTL(6))
@@ -573,7 +573,7 @@ func TestManySessions(t *testing.T) {
 }
 
 // Where the margin leaves next to nothing of the TTL, no renewal comes in time.
-func TestAMarginThatLeavesNothingFloodsNobody(t *testing.T) {
+func TestRenewal_RateIsBounded(t *testing.T) {
 	all := &streams{}
 	virtual.Run(t, virtual.Options{Trace: all.note}, func(b *virtual.Bubble) {
 		t, c, n := remote(b)

@@ -24,7 +24,7 @@ import (
 
 // Transient faults don't end a Lock; permanent ones do.
 
-func TestLockSurvivesLostAnswersAndElectionsWhileItJoins(t *testing.T) {
+func TestRequest_LockSurvivesLostResponsesAndElectionsWhileItJoins(t *testing.T) {
 	t.Parallel()
 	l := newLockTest(t)
 	l.faults.LoseAnswer(fault.Txn, 1, nil)
@@ -37,7 +37,7 @@ func TestLockSurvivesLostAnswersAndElectionsWhileItJoins(t *testing.T) {
 	l.waitKeys(t, 1)
 }
 
-func TestLockSurvivesAnElectionWhileItReads(t *testing.T) {
+func TestRequest_LockSurvivesAnElectionWhileItReads(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	l := newLockTest(t)
@@ -51,7 +51,7 @@ func TestLockSurvivesAnElectionWhileItReads(t *testing.T) {
 	require.NoError(t, call.Wait(t))
 }
 
-func TestLockSurvivesWatchesThatBreakByCompactionToo(t *testing.T) {
+func TestRequest_LockSurvivesWatchesThatBreakByCompactionToo(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	l := newLockTest(t)
@@ -66,7 +66,7 @@ func TestLockSurvivesWatchesThatBreakByCompactionToo(t *testing.T) {
 	require.NoError(t, call.Wait(t))
 }
 
-func TestLockEndsAtOnceIfPermissionIsDenied(t *testing.T) {
+func TestRequest_LockEndsAtOnceIfPermissionIsDenied(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	own := etcdtest.New(t)
@@ -83,7 +83,7 @@ func TestLockEndsAtOnceIfPermissionIsDenied(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-func TestLockEndsIfPermissionIsDeniedWhileItWaits(t *testing.T) {
+func TestRequest_LockEndsIfPermissionIsDeniedWhileItWaits(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	l := lockTestOn(t, etcdtest.New(t)) // or a write of others calls for a look before
@@ -99,7 +99,7 @@ func TestLockEndsIfPermissionIsDeniedWhileItWaits(t *testing.T) {
 
 // A server that runs out of space carries the call out and complains then.
 // TestSTMErrorsThatLeaveTheCommitUnknown has the same of a commit.
-func TestNoSpaceIsNoAnswer(t *testing.T) {
+func TestRequest_NoSpaceIsNoAnswer(t *testing.T) {
 	t.Parallel()
 	l := newLockTest(t)
 	l.faults.LoseAnswer(fault.Txn, 1, rpctypes.ErrNoSpace)
@@ -108,7 +108,7 @@ func TestNoSpaceIsNoAnswer(t *testing.T) {
 }
 
 // At least half of 10, 20, 40, 80, 160 and 320 ms: a lower bound, which no noise breaks.
-func TestRepetitionsPauseLongerEachTime(t *testing.T) {
+func TestRequest_RetriesPauseLongerEachTime(t *testing.T) {
 	t.Parallel()
 	l := newLockTest(t)
 	l.faults.Refuse(fault.Txn, 6, codes.Unavailable, "etcdserver: no leader")
@@ -120,7 +120,7 @@ func TestRepetitionsPauseLongerEachTime(t *testing.T) {
 }
 
 // Each call under way is repeated after a pause of at least a quarter of a second, however long it is refused.
-func TestRepetitionsOfARefusedCallDoNotMultiply(t *testing.T) {
+func TestRequest_RetriesOfARefusedCallDoNotMultiply(t *testing.T) {
 	for _, c := range []struct {
 		who   string
 		calls int // under way at a time
@@ -233,7 +233,7 @@ func hears(tb testing.TB, done <-chan struct{}, msg string) {
 
 // A member that stops responding on an open connection delays nothing for longer than a
 // TTL and a second. The contract's table has Lock, Campaign and Observe.
-func TestSilentMember(t *testing.T) {
+func TestRequest_UnresponsiveMember(t *testing.T) {
 	eachKind(t, func(t *testing.T, kind func(*concurrency.Session, string) holder) {
 		t.Run("and Ctx", func(t *testing.T) {
 			t.Parallel()
@@ -267,7 +267,7 @@ func TestSilentMember(t *testing.T) {
 	})
 }
 
-func TestSilentMemberAndLeaders(t *testing.T) {
+func TestRequest_UnresponsiveMemberAndLeaders(t *testing.T) {
 	t.Parallel()
 	t.Run("RunLeader never runs beside a rival for longer", func(t *testing.T) {
 		t.Parallel()
@@ -329,7 +329,7 @@ func TestSilentMemberAndLeaders(t *testing.T) {
 
 // A member may fall silent while the waiter joins, while its watch is created, and during or between the probes
 // of the watch. The moments of this test are closer to each other than each of these steps is long.
-func TestAMemberMayFallSilentAtAnyMomentOfAWait(t *testing.T) {
+func TestRequest_MemberMayFallSilentAtAnyMomentOfAWait(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		const ttl, trip, until = 8, 200 * time.Millisecond, 4 * time.Second // after the first probe
 		t, ctx := b.T(), context.Background()
@@ -366,7 +366,7 @@ func (deaf) Watch(ctx context.Context, _ string, _ ...clientv3.OpOption) clientv
 	return never
 }
 
-func TestAWaitDoesNotTrustInSilence(t *testing.T) {
+func TestRequest_WaitDoesNotTrustInSilence(t *testing.T) {
 	t.Parallel()
 	l := &lockTest{name: prefix(t), client: client(t), outside: client(t)}
 	l.client.Watcher = deaf{l.client.Watcher}
@@ -379,7 +379,7 @@ func TestAWaitDoesNotTrustInSilence(t *testing.T) {
 	require.NoError(t, call.Wait(t))
 }
 
-func TestACallThatIsNotAnsweredIsRepeated(t *testing.T) {
+func TestRequest_CallThatIsNotAnsweredIsRetried(t *testing.T) {
 	t.Parallel()
 	l := newLockTest(t, concurrency.WithTTL(2))
 	l.faults.Hold(fault.Txn, 1)
@@ -391,7 +391,7 @@ func TestACallThatIsNotAnsweredIsRepeated(t *testing.T) {
 }
 
 // The look of an observer that is not answered is sent again, to another member perhaps.
-func TestReadsOfAnObserverAreRepeated(t *testing.T) {
+func TestRequest_ReadsOfAnObserverAreRetried(t *testing.T) {
 	t.Parallel()
 	l := newLockTest(t, concurrency.WithTTL(2))
 	e := concurrency.NewElection(l.session, l.name)
@@ -405,7 +405,7 @@ func TestReadsOfAnObserverAreRepeated(t *testing.T) {
 }
 
 // The patience of calls does not grow with the TTL.
-func TestALongTTLBesideASilentMember(t *testing.T) {
+func TestRequest_LongTTLWithUnresponsiveMember(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, n := remote(b)
 		s := session(t, c, concurrency.WithTTL(600))
@@ -443,7 +443,7 @@ func slowDialer(t *testing.T, connected func(*clientv3.Client)) (*fault.Proxy, *
 	return p, c
 }
 
-func TestSessionsAfterAnOutage(t *testing.T) {
+func TestRequest_SessionsAfterAnOutage(t *testing.T) {
 	t.Parallel()
 	t.Run("a session that lives is renewed", func(t *testing.T) {
 		t.Parallel()

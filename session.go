@@ -260,7 +260,7 @@ func (s *Session) Orphan() {
 // lease that no longer exists is not an error, so Close may be called twice.
 //
 // When Close returns, the session's goroutines have stopped. A client with a password keeps its
-// streams for another minute, or until it is closed, so that the next session need not log in.
+// renewal stream for another minute, or until it is closed, so that the next session need not log in.
 func (s *Session) Close() error { return s.CloseContext(context.Background()) }
 
 // CloseContext is like [Session.Close], but returns ctx.Err() if ctx is done first. The lease then

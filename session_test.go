@@ -95,7 +95,7 @@ func TestSession(t *testing.T) {
 	})
 }
 
-func TestWithTTL(t *testing.T) {
+func TestSession_WithTTL(t *testing.T) {
 	t.Parallel()
 	t.Run("the time to live in seconds", func(t *testing.T) {
 		t.Parallel()
@@ -142,7 +142,7 @@ func TestWithTTL(t *testing.T) {
 	})
 }
 
-func TestWithLease(t *testing.T) {
+func TestSession_WithLease(t *testing.T) {
 	t.Parallel()
 	t.Run("keeps an existing lease alive", func(t *testing.T) {
 		t.Parallel()
@@ -195,7 +195,7 @@ func TestWithLease(t *testing.T) {
 }
 
 // A renewal a third of the TTL later would be too late for it.
-func TestWithLeaseThatIsNearlyOver(t *testing.T) {
+func TestSession_WithLeaseThatIsNearlyOver(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, _ := remote(b)
 		id := granted(t, c, 30)
@@ -204,7 +204,7 @@ func TestWithLeaseThatIsNearlyOver(t *testing.T) {
 	})
 }
 
-func TestWithContext(t *testing.T) {
+func TestSession_WithContext(t *testing.T) {
 	t.Parallel()
 	t.Run("when ctx ends NewSession gives up", func(t *testing.T) {
 		t.Parallel()
@@ -253,7 +253,7 @@ func TestWithContext(t *testing.T) {
 	})
 }
 
-func TestSessionTTL(t *testing.T) {
+func TestSession_TTL(t *testing.T) {
 	t.Parallel()
 	c := client(t)
 	require.Equal(t, 7*time.Second, session(t, c, concurrency.WithTTL(7)).TTL())
@@ -261,7 +261,7 @@ func TestSessionTTL(t *testing.T) {
 	require.Equal(t, 9*time.Second, s.TTL())
 }
 
-func TestTTLIsWhatTheServerGranted(t *testing.T) {
+func TestSession_TTLIsWhatTheServerGranted(t *testing.T) {
 	t.Parallel()
 	if !server(t).Embedded() { // only those can be configured
 		return
@@ -282,7 +282,7 @@ func TestTTLIsWhatTheServerGranted(t *testing.T) {
 }
 
 // A zero handle is a bug of the caller's, whatever is asked of it.
-func TestZeroHandles(t *testing.T) {
+func TestSession_ZeroHandles(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	var m concurrency.Mutex
@@ -315,7 +315,7 @@ func TestZeroHandles(t *testing.T) {
 }
 
 // A handle may be made of a placeholder that is filled in later.
-func TestPlaceholderFilledIn(t *testing.T) {
+func TestSession_PlaceholderFilledIn(t *testing.T) {
 	t.Parallel()
 	l := newLockTest(t)
 	var placeholder concurrency.Session
@@ -327,7 +327,7 @@ func TestPlaceholderFilledIn(t *testing.T) {
 	require.EqualValues(t, l.session.Lease(), etcdtest.WaitKeys(t, l.outside, l.name+"/", 1)[0].Lease)
 }
 
-func TestHealth(t *testing.T) {
+func TestSession_Health(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, n := remote(b)
 		s := session(t, c, concurrency.WithTTL(12))
@@ -347,7 +347,7 @@ func TestHealth(t *testing.T) {
 	})
 }
 
-func TestSessionCtx(t *testing.T) {
+func TestSession_Ctx(t *testing.T) {
 	t.Parallel()
 	other := client(t)
 	for _, end := range []struct {
@@ -390,7 +390,7 @@ func TestSessionCtx(t *testing.T) {
 }
 
 // Nobody looks at the clock here, or asks whether the client is closed.
-func TestTheClosingOfTheClientEndsAnIdleSession(t *testing.T) {
+func TestSession_ClosingOfTheClientEndsAnIdleSession(t *testing.T) {
 	t.Parallel()
 	s := session(t, client(t), concurrency.WithTTL(600)) // the deadline is far away
 	revokedAtEnd(t, client(t), s.Lease())
@@ -401,7 +401,7 @@ func TestTheClosingOfTheClientEndsAnIdleSession(t *testing.T) {
 	require.Equal(t, concurrency.ErrClientClosed, context.Cause(s.Ctx()))
 }
 
-func TestSessionDoneBeforeAnybodyElseIsGivenWhatTheLeaseGuards(t *testing.T) {
+func TestSession_DoneBeforeAnybodyElseIsGivenWhatTheLeaseGuards(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, n := remote(b)
 		ctx, name := t.Context(), "lock"
@@ -416,7 +416,7 @@ func TestSessionDoneBeforeAnybodyElseIsGivenWhatTheLeaseGuards(t *testing.T) {
 	})
 }
 
-func TestSessionDoneIsCountedFromWhenARenewalWasSent(t *testing.T) {
+func TestSession_DoneIsCountedFromWhenARenewalWasSent(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, _ := remote(b)
 		// The answer is kept back for most of the TTL: what counts is the time of
@@ -431,7 +431,7 @@ func TestSessionDoneIsCountedFromWhenARenewalWasSent(t *testing.T) {
 	})
 }
 
-func TestSessionDoneIsNotClosedByTransientErrors(t *testing.T) {
+func TestSession_DoneIsNotClosedByTransientErrors(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, n := remote(b)
 		f := counted(t, c)
@@ -444,7 +444,7 @@ func TestSessionDoneIsNotClosedByTransientErrors(t *testing.T) {
 	})
 }
 
-func TestSessionDoneIsNotClosedByAServerThatIsAwayForLessThanTheTTL(t *testing.T) {
+func TestSession_DoneIsNotClosedByAServerThatIsAwayForLessThanTheTTL(t *testing.T) {
 	t.Parallel()
 	own := etcdtest.New(t)
 	c := own.Client(t)
@@ -457,7 +457,7 @@ func TestSessionDoneIsNotClosedByAServerThatIsAwayForLessThanTheTTL(t *testing.T
 	require.NoError(t, s.Ctx().Err())
 }
 
-func TestSessionDoneIsClosedByAServerThatStaysAway(t *testing.T) {
+func TestSession_DoneIsClosedByAServerThatStaysAway(t *testing.T) {
 	t.Parallel()
 	p, c := proxied(t, server(t))
 	f := counted(t, c)
@@ -469,7 +469,7 @@ func TestSessionDoneIsClosedByAServerThatStaysAway(t *testing.T) {
 	require.Less(t, f.Count(fault.KeepAliveOnce), 100, "no busy loop")
 }
 
-func TestRevokedLeaseEndsTheSessionBeforeItsDeadline(t *testing.T) {
+func TestSession_RevokedLeaseEndsTheSessionBeforeItsDeadline(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, _ := remote(b)
 		s := session(t, c, concurrency.WithTTL(4))
@@ -483,7 +483,7 @@ func TestRevokedLeaseEndsTheSessionBeforeItsDeadline(t *testing.T) {
 
 // An error that says that the session is over comes after its end; one that does not, because
 // the key alone is gone, leaves the session alone.
-func TestTheSessionHasEndedWhenAnErrorSaysSo(t *testing.T) {
+func TestSession_SessionHasEndedWhenAnErrorSaysSo(t *testing.T) {
 	eachKind(t, func(t *testing.T, kind func(*concurrency.Session, string) holder) {
 		t.Run("from Do", func(t *testing.T) {
 			t.Parallel()

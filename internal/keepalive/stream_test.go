@@ -291,7 +291,7 @@ func TestWhatABrokenStreamOwedIsSentAgain(t *testing.T) {
 
 // The timer had fired when the last lease left. Set again, it would keep the client alive.
 func TestTheTimerIsNotSetForNobody(t *testing.T) {
-	r := &Renewals{}
+	r := New(rawclient.New(&v3.Client{}))
 	k := r.Lease(Config{ID: 1, Interval: time.Second})
 	k.Start(time.Now().Add(time.Hour))
 	k.Stop()

@@ -2,7 +2,10 @@ package rawclient
 
 import (
 	"context"
+	"fmt"
+	"math"
 	"net"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -91,6 +94,10 @@ func TestTooLargeToSend(t *testing.T) {
 			kv := pb.NewKVClient(dialer(t, l.Addr().String()).ActiveConnection())
 			_, err = kv.Range(t.Context(), &pb.RangeRequest{Key: []byte("key")}, test.client...)
 			require.Equal(t, codes.ResourceExhausted, status.Code(err))
+			if test.server != nil { // reaching etcd's limit would take 2 GiB
+				text := strings.Replace(status.Convert(err).Message(), "vs. 1", fmt.Sprint("vs. ", math.MaxInt32), 1)
+				err = status.Error(codes.ResourceExhausted, text)
+			}
 			require.Equal(t, test.unsent, TooLargeToSend(err), err)
 		})
 	}

@@ -80,13 +80,18 @@ func (b *budget) earn(latency time.Duration, helped bool) {
 	defer b.mu.Unlock()
 	b.latency = latency
 	b.responses++
-	tokens := 0
 	if helped {
-		tokens = 2
+		b.refund()
+		b.refund()
 	} else if b.responses%responsesPerToken == 0 {
-		tokens = 1
+		b.refund()
 	}
-	for range min(tokens, len(b.spent)) {
-		<-b.spent
+}
+
+// refund adds a token, unless the budget is full.
+func (b *budget) refund() {
+	select {
+	case <-b.spent:
+	default:
 	}
 }

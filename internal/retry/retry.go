@@ -149,7 +149,7 @@ func (c *call[R]) attempt(ctx context.Context, paid bool) {
 		default:
 			c.caller.Client.Redial()
 			c.notify(err)
-			c.pause(ctx, backoff(n))
+			c.pause(ctx, Backoff(n))
 			if overloaded(err) {
 				paid = c.throttle(ctx)
 			}
@@ -218,6 +218,10 @@ func (c *call[R]) hedge() {
 		client.Redial()
 		if !client.budget.spend(c.ctx, c.began, HedgeAfter(patience), patience) {
 			break
+		}
+		if c.sinceRetry() < interval { // a request has failed while the hedge waited for its token
+			client.budget.refund()
+			continue
 		}
 		if len(inFlight) == maxHedges {
 			inFlight[0]()

@@ -13,11 +13,11 @@ import (
 const MaxPause = 500 * time.Millisecond
 
 // Pause waits before the n-th retry, counted from zero, or until ctx ends.
-func Pause(ctx context.Context, n int) { Sleep(ctx, backoff(n)) }
+func Pause(ctx context.Context, n int) { Sleep(ctx, Backoff(n)) }
 
-// backoff is the pause before the n-th retry: 10 ms at first, then twice as long each time, up to [MaxPause].
+// Backoff is the pause before the n-th retry: 10 ms at first, then twice as long each time, up to [MaxPause].
 // Up to half of it is left out at random, so that clients that failed together do not return together.
-func backoff(n int) time.Duration {
+func Backoff(n int) time.Duration {
 	return Jitter(min(10*time.Millisecond<<min(n, 10), MaxPause))
 }
 
