@@ -1,12 +1,12 @@
-package main
+package bench
 
 import (
 	"syscall"
 	"time"
 )
 
-// processTime is the time that this process has spent on processors.
-func processTime() time.Duration {
+// cpuTime returns the CPU time that this process has used.
+func cpuTime() time.Duration {
 	self, err := syscall.GetCurrentProcess()
 	if err != nil {
 		return 0

@@ -1,0 +1,122 @@
+package bench
+
+import (
+	"errors"
+	"net/rpc"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/etcdtest"
+)
+
+var (
+	single   = Setup{Name: "single", Members: 1}
+	durable  = Setup{Name: "durable", Members: 3, Fsync: true}
+	password = Setup{Name: "password", Members: 1, Password: true}
+)
+
+// cluster is the parent's view of a [Host].
+type cluster struct {
+	host  *rpc.Client
+	admin *clientv3.Client // without added latency
+	user  string           // also the password; empty without authentication
+	rtt   time.Duration    // added to new connections
+}
+
+func startCluster(b *testing.B, s Setup) cluster {
+	self, err := os.Executable()
+	require.NoError(b, err)
+	cmd := exec.Command(self, "-serve")
+	cmd.Stderr = os.Stderr
+	in, err := cmd.StdinPipe()
+	require.NoError(b, err)
+	out, err := cmd.StdoutPipe()
+	require.NoError(b, err)
+	require.NoError(b, cmd.Start())
+	c := cluster{host: rpc.NewClient(pipes{out, in})}
+	b.Cleanup(func() { require.NoError(b, errors.Join(c.host.Close(), cmd.Wait())) })
+
+	var endpoints []string
+	require.NoError(b, c.host.Call("Host.Start", s, &endpoints))
+	c.admin = etcdtest.Dial(b, endpoints...)
+	if s.Password {
+		c.enableAuth(b)
+	}
+	return c
+}
+
+// enableAuth makes clients log in as an ordinary user, because etcd checks no permissions for root.
+func (c *cluster) enableAuth(b *testing.B) {
+	ctx := b.Context()
+	for _, name := range []string{"root", "service"} {
+		_, err := c.admin.UserAdd(ctx, name, name)
+		require.NoError(b, err)
+		_, err = c.admin.RoleAdd(ctx, name)
+		require.NoError(b, err)
+		_, err = c.admin.UserGrantRole(ctx, name, name)
+		require.NoError(b, err)
+	}
+	_, err := c.admin.RoleGrantPermission(ctx, "service", "\x00", "\x00", clientv3.PermissionType(clientv3.PermReadWrite))
+	require.NoError(b, err)
+	_, err = c.admin.AuthEnable(ctx)
+	require.NoError(b, err)
+	c.user = "root"
+	c.admin = c.client(b)
+	c.user = "service"
+}
+
+// withRTT returns the cluster as seen from the given distance.
+func (c cluster) withRTT(rtt time.Duration) cluster {
+	c.rtt = rtt
+	return c
+}
+
+// route returns the host and port at which target is reached with the added latency.
+func (c cluster) route(b *testing.B, target string) string {
+	if c.rtt > 0 {
+		require.NoError(b, c.host.Call("Host.Proxy", Route{target, c.rtt}, &target))
+	}
+	return strings.TrimPrefix(target, "http://")
+}
+
+func (c cluster) client(b *testing.B) *clientv3.Client {
+	config := etcdtest.ClientConfig()
+	config.Username, config.Password = c.user, c.user
+	for _, endpoint := range c.admin.Endpoints() {
+		config.Endpoints = append(config.Endpoints, c.route(b, endpoint))
+	}
+	client, err := clientv3.New(config)
+	require.NoError(b, err)
+	b.Cleanup(func() { client.Close() })
+	return client
+}
+
+// reset deletes all keys and their history, which would slow down the next library.
+func (c cluster) reset(b *testing.B) {
+	_, err := c.admin.Put(b.Context(), "reset", "") // so that there is a new revision to compact
+	require.NoError(b, err)
+	resp, err := c.admin.Delete(b.Context(), "", clientv3.WithPrefix())
+	require.NoError(b, err)
+	_, err = c.admin.Compact(b.Context(), resp.Header.Revision, clientv3.WithCompactPhysical())
+	require.NoError(b, err)
+}
+
+func (c cluster) usage(b *testing.B) (u Usage) {
+	require.NoError(b, c.host.Call("Host.Usage", struct{}{}, &u))
+	return u
+}
+
+func (c cluster) raftIndex(b *testing.B) (index uint64) {
+	for _, endpoint := range c.admin.Endpoints() {
+		status, err := c.admin.Status(b.Context(), endpoint)
+		require.NoError(b, err)
+		index = max(index, status.RaftIndex)
+	}
+	return index
+}

@@ -1,0 +1,96 @@
+package bench
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
+)
+
+func increment(s stm) {
+	n, _ := strconv.Atoi(s.Get("counter")) // a missing key counts as 0
+	s.Put("counter", strconv.Itoa(n+1))
+}
+
+// BenchmarkConflict lets 16 goroutines increment one key. The p99 shows whether any of them starves.
+func BenchmarkConflict(b *testing.B) {
+	c := startCluster(b, single)
+	each(b, "rtt", nearAndFar, func(b *testing.B, rtt time.Duration) {
+		each(b, "clients", []int{1, 16}, func(b *testing.B, n int) {
+			compare(b, libraries, func(b *testing.B, lib library) {
+				clients := make([]*clientv3.Client, n)
+				for i := range clients {
+					clients[i] = c.withRTT(rtt).client(b)
+				}
+				c.throughput(b, scaled(16), func(i int) error { return lib.transact(clients[i%n], increment) })
+			})
+		})
+	})
+}
+
+// BenchmarkWriteSet shows whether the client's work is linear in the number of keys that a
+// transaction writes. The transaction aborts, because etcd would reject one of that size.
+func BenchmarkWriteSet(b *testing.B) {
+	client := startCluster(b, single).client(b)
+	abort := errors.New("abort")
+	each(b, "keys", []int{1000, 10_000}, func(b *testing.B, n int) {
+		b.Run("lib=here", func(b *testing.B) {
+			for b.Loop() {
+				_, err := concurrency.NewSTM(client, func(s concurrency.STM) error {
+					for i := range n {
+						s.Put(strconv.Itoa(i), "value")
+					}
+					return abort
+				})
+				require.ErrorIs(b, err, abort)
+			}
+		})
+	})
+}
+
+// BenchmarkScalePaging reads a range in pages of 100 keys, with RangeN and with the plain client.
+func BenchmarkScalePaging(b *testing.B) {
+	const begin, end, page = "key/", "key0", 100
+	each(b, "keys", []int{10_000, 100_000}, func(b *testing.B, n int) {
+		c := startCluster(b, single)
+		puts := make([]clientv3.Op, scaled(n))
+		for i := range puts {
+			puts[i] = clientv3.OpPut(fmt.Sprintf("%s%06d", begin, i), "value")
+		}
+		for chunk := range slices.Chunk(puts, 128) {
+			_, err := c.admin.Txn(b.Context()).Then(chunk...).Commit()
+			require.NoError(b, err)
+		}
+		b.Run("lib=Get", func(b *testing.B) {
+			defer c.profile(b)()
+			for b.Loop() {
+				from := begin
+				for range len(puts) / page {
+					resp, err := c.admin.Get(b.Context(), from, clientv3.WithRange(end), clientv3.WithLimit(page))
+					require.NoError(b, err)
+					from = string(resp.Kvs[page-1].Key) + "\x00"
+				}
+			}
+		})
+		b.Run("lib=RangeN", func(b *testing.B) {
+			defer c.profile(b)()
+			for b.Loop() {
+				_, err := concurrency.NewSTM(c.admin, func(s concurrency.STM) error {
+					from := begin
+					for range len(puts) / page {
+						from = string(s.RangeN(from, end, page)[page-1].Key) + "\x00"
+					}
+					return nil
+				})
+				require.NoError(b, err)
+			}
+		})
+	})
+}
