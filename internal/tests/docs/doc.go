@@ -1,2 +1,4 @@
-// Package docs has the tests of the pages and of the examples: every program works when it is pasted.
+// Package docs tests the pages and the examples: every program works when it is pasted, and the keys
+// have the documented format. The tests that compile programs have the build tag "check", and `make
+// readme` runs them.
 package docs

@@ -1,3 +1,5 @@
+//go:build check
+
 package docs
 
 import (
@@ -18,7 +20,15 @@ import (
 // run finds the keys that the first one has left. Each example has to work when its body is pasted into main, so it
 // may use no other declaration of the file.
 func TestExamples(t *testing.T) {
-	path := filepath.Join(root, "example_test.go")
+	paths, err := filepath.Glob(filepath.Join(root, "example*_test.go"))
+	require.NoError(t, err)
+	require.NotEmpty(t, paths)
+	for _, path := range paths {
+		t.Run(filepath.Base(path), func(t *testing.T) { runExamples(t, path) })
+	}
+}
+
+func runExamples(t *testing.T, path string) {
 	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ParseComments)
 	require.NoError(t, err)
 	examples := doc.Examples(file)

@@ -1,3 +1,5 @@
+//go:build check
+
 package docs
 
 import (
@@ -56,12 +58,12 @@ func try(t *testing.T, text, prints string) {
 	require.NotEmpty(t, prints, "the page does not say what this prints:\n%s", text)
 	dir := newModule(t, "main.go", text)
 	run(t, dir, "go", "vet", "-mod=mod", ".")
-	run(t, dir, "go", "build", "-mod=mod", "-o", "try.exe", ".")
+	run(t, dir, "go", "build", "-mod=mod", "-ldflags=-s -w", "-o", "try.exe", ".")
 	require.Equal(t, prints, run(t, dir, filepath.Join(dir, "try.exe")), "the output of\n%s", text)
 }
 
 // newModule returns the folder of a new module with one file. It finds this module in the checkout. If the file
-// has the address of an etcd, it gets that of a new one, without any keys.
+// has the address of an etcd, it gets the address of a new, empty one.
 func newModule(t *testing.T, name, text string) (dir string) {
 	checkout, err := filepath.Abs(root)
 	require.NoError(t, err)

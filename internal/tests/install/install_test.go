@@ -1,4 +1,6 @@
-// Package install follows docs/install.md. The command proxy, a module of its own, is behind `make module`.
+//go:build check
+
+// Package install follows docs/install.md. `make installation` runs it.
 package install
 
 import (
@@ -38,6 +40,10 @@ func TestInstall(t *testing.T) {
 			require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(source), 0o600))
 			m.run(t, dir, "go mod init try")
 			for _, block := range m.commands(t, section) {
+				if strings.Contains(block.script, "/adapters") {
+					m.run(t, dir, "go build .") // the steps so far are enough without the adapters
+					require.NoError(t, os.WriteFile(filepath.Join(dir, "adapter.go"), []byte(importsAdapter), 0o600))
+				}
 				if block.inCheckout {
 					m.run(t, m.checkout, block.script)
 				} else {
@@ -47,13 +53,22 @@ func TestInstall(t *testing.T) {
 			before := revision(t, server)
 			m.run(t, dir, "go run .")
 			require.Greater(t, revision(t, server), before, "the program has used the server")
-			if section == "From a module proxy" {
-				adapter := "example.com/etcd/concurrency/adapters/promlocks"
-				m.run(t, dir, "go get "+adapter+" && go build "+adapter)
-			}
 		})
 	}
+	t.Run("The command", func(t *testing.T) {
+		bin := t.TempDir()
+		for _, block := range m.commands(t, "The command") {
+			m.run(t, t.TempDir(), "export GOBIN="+bin+"\n"+block.script)
+		}
+		m.run(t, bin, "./etcdlocks -endpoints "+endpoint+" name")
+	})
 }
+
+// importsAdapter makes the program depend on the module of the adapters.
+const importsAdapter = `package main
+
+import _ "example.com/etcd/concurrency/adapters/promlocks"
+`
 
 func revision(t *testing.T, server *etcdtest.Cluster) int64 {
 	resp, err := server.Client(t).Get(t.Context(), "key")
@@ -89,7 +104,7 @@ func newMachine(t *testing.T) *machine {
 		"GIT_CONFIG_GLOBAL="+gitconfig, "GIT_ALLOW_PROTOCOL=file:https")
 	repository := filepath.Join(dir, "server/infra/concurrency.git")
 	m.run(t, root, "git clone -q --bare . "+repository+" && git clone -q . "+m.checkout)
-	m.run(t, repository, "git update-ref refs/heads/main HEAD")
+	m.run(t, repository, "git update-ref refs/heads/main HEAD && git symbolic-ref HEAD refs/heads/main")
 	return m
 }
 
@@ -116,7 +131,7 @@ func (m *machine) commands(t *testing.T, section string) (blocks []block) {
 	require.True(t, found)
 	text, _, _ = strings.Cut(text, "\n## ")
 	text = strings.NewReplacer("/path/to/checkout", m.checkout, "/srv/goproxy", m.modules).Replace(text)
-	for _, match := range regexp.MustCompile(`(?m)^In (the checkout|your module)\b.*:\n\n((?:    .*\n)+)`).
+	for _, match := range regexp.MustCompile(`(?m)^In (the checkout|your module|any folder)\b.*:\n\n((?:    .*\n)+)`).
 		FindAllStringSubmatch(text, -1) {
 		blocks = append(blocks, block{match[1] == "the checkout", match[2]})
 	}

@@ -1,17 +1,12 @@
-//go:build unix
+//go:build check && unix
 
-// Package interop has tests in which this module contends with etcdctl, which
-// brings its own copy of upstream's locks and elections: both have to stand in
-// the same lines.
-//
-// They run against the etcd named by ETCD_BINARY, with the etcdctl in the path,
-// and only then.
+// Package interop tests that this package shares queues with etcdctl, which has its own copy of
+// upstream's locks and elections. `make interop` runs it with the etcd and etcdctl on PATH.
 package interop
 
 import (
 	"bufio"
 	"context"
-	"fmt"
 	"io"
 	"os"
 	"os/exec"
@@ -34,14 +29,6 @@ const bound = 30 * time.Second
 
 // name is what all contend for.
 const name = "name"
-
-func TestMain(m *testing.M) {
-	if os.Getenv("ETCD_BINARY") == "" {
-		fmt.Println("interop: nothing to do, because ETCD_BINARY names no etcd")
-		return
-	}
-	os.Exit(m.Run())
-}
 
 // An arena is an etcd that this module and etcdctl share.
 type arena struct {

@@ -1,4 +1,4 @@
-// Command proxy writes a tagged version of a module into a folder that works as a module proxy, as
+// Command modproxy writes a version of a module into a folder that works as a module proxy, as
 // https://go.dev/ref/mod#goproxy-protocol describes it. It is a module of its own, so that the programs that
 // use the package don't depend on golang.org/x/mod.
 package main
@@ -27,38 +27,45 @@ func main() {
 	log.SetFlags(0)
 	log.SetPrefix("module: ")
 	repository := flag.String("repository", "", "the folder of the repository")
-	version := flag.String("version", "", "the tag, such as v0.1.0")
+	version := flag.String("version", "", "the tag, such as v0.1.0; without it, HEAD gets a pseudo-version")
 	to := flag.String("to", "", "the folder to write to")
 	flag.Parse()
-	if *repository == "" || *version == "" || *to == "" {
-		log.Fatal("-repository, -version and -to are required")
+	if *repository == "" || *to == "" {
+		log.Fatal("-repository and -to are required")
 	}
 	paths, err := write(*repository, *version, *to)
 	if err != nil {
 		log.Fatal(err)
 	}
 	for _, path := range paths {
-		fmt.Printf("%s@%s is in %s\n", path, *version, *to)
+		fmt.Printf("%s is in %s\n", path, *to)
 	}
 }
 
-// write adds the version of the module and of its adapters to the folder, and returns their paths.
+// write adds the version of the module and of its adapters to the folder, and returns them as path@version.
 func write(repository, version, to string) (paths []string, err error) {
-	tag := "refs/tags/" + version
-	committed, err := git(repository, "log", "-1", "--format=%cI", tag)
+	ref := "HEAD"
+	if version != "" {
+		ref = "refs/tags/" + version
+	}
+	out, err := git(repository, "log", "-1", "--format=%H %cI", ref)
 	if err != nil {
 		return nil, err
 	}
-	date, err := time.Parse(time.RFC3339, strings.TrimSpace(string(committed)))
+	commit, committed, _ := strings.Cut(strings.TrimSpace(string(out)), " ")
+	date, err := time.Parse(time.RFC3339, committed)
 	if err != nil {
 		return nil, err
+	}
+	if version == "" {
+		version = module.PseudoVersion("", "", date, commit[:12])
 	}
 	files, err := os.MkdirTemp("", "module")
 	if err != nil {
 		return nil, err
 	}
 	defer os.RemoveAll(files)
-	if err := extract(repository, tag, files); err != nil {
+	if err := extract(repository, commit, files); err != nil {
 		return nil, err
 	}
 	adapters := filepath.Join(files, "adapters")
@@ -70,7 +77,7 @@ func write(repository, version, to string) (paths []string, err error) {
 		if err != nil {
 			return nil, err
 		}
-		paths = append(paths, path)
+		paths = append(paths, path+"@"+version)
 	}
 	return paths, nil
 }
@@ -122,7 +129,7 @@ func publish(dir, version string, date time.Time, to string) (path string, err e
 	if _, err := os.Stat(filepath.Join(to, version+".zip")); err == nil {
 		return "", fmt.Errorf("%s has %s already, and a published version can't change", to, version)
 	}
-	info, err := json.Marshal(map[string]any{"Version": version, "Time": date.UTC()})
+	info, err := json.Marshal(map[string]string{"Version": version, "Time": date.UTC().Format(time.RFC3339)})
 	if err != nil {
 		return "", err
 	}

@@ -1,6 +1,6 @@
 // Command peer acquires locks for the process that started it, which calls [Peer] by net/rpc over standard
 // input and output. The tests of internal/tests/released build it with each released version of the package. So
-// main.go uses only what all of them have, and locks.go what the first one lacks.
+// main.go uses only what all of them have, and the other files add what came later.
 package main
 
 import (

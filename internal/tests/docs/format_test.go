@@ -1,4 +1,4 @@
-package released
+package docs
 
 import (
 	"context"

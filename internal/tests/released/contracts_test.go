@@ -1,0 +1,104 @@
+//go:build check
+
+package released
+
+import (
+	"bytes"
+	"encoding/json"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// A correction names contract tests of a release that expect a result that was corrected on purpose.
+type correction struct {
+	Tests   *regexp.Regexp // matches their names
+	Output  string         // part of their output, so that no other failure is excused
+	Because string
+}
+
+// TestContracts runs the contract tests of each release, unchanged, against the current library. They
+// notice changes of behavior, which a comparison of signatures can't see.
+func TestContracts(t *testing.T) {
+	root, releases := load(t)
+	for _, r := range releases {
+		r.root, r.dir = root, filepath.Join(root, ".build/contracts", r.Version)
+		t.Run(r.Version, func(t *testing.T) {
+			r.checkOut(t)
+			r.replaceLibrary(t)
+			failures := r.runContract(t)
+			for _, c := range r.Corrected {
+				require.NotEmpty(t, c.Because, "no reason for %s", c.Tests)
+				before := len(failures)
+				maps.DeleteFunc(failures, func(name, output string) bool {
+					return c.Tests.MatchString(name) && strings.Contains(output, c.Output)
+				})
+				assert.Less(t, len(failures), before, "%s no longer fails with %q", c.Tests, c.Output)
+				t.Logf("%s fails %d times, as expected: %s", c.Tests, before-len(failures), c.Because)
+			}
+			for _, name := range slices.Sorted(maps.Keys(failures)) {
+				t.Errorf("%s\n%s", name, failures[name])
+			}
+		})
+	}
+}
+
+// replaceLibrary replaces the root package and its internal dependencies with the current ones. The
+// tests, their servers and their faults stay as they were released.
+func (r *release) replaceLibrary(t *testing.T) {
+	list := command(t, r.root, "go", "list", "-deps", "-f",
+		`{{if and .Module .Module.Main}}.{{slice .ImportPath (len .Module.Path)}} {{join .GoFiles " "}}{{end}}`, ".")
+	require.NotEmpty(t, list)
+	for line := range strings.Lines(list) {
+		dir, files, _ := strings.Cut(line, " ")
+		r.remove(t, filepath.Join(dir, "*.go"))
+		for file := range strings.FieldsSeq(files) {
+			r.copyCurrent(t, filepath.Join(dir, file))
+		}
+	}
+}
+
+// runContract returns the output of each test that has failed other than through a subtest.
+func (r *release) runContract(t *testing.T) (failures map[string]string) {
+	cmd := exec.CommandContext(t.Context(), "go", "test", "-json", "-count=1", "-vet=off", "./"+r.Contract)
+	cmd.Dir, cmd.Stderr = r.dir, os.Stderr
+	out, err := cmd.Output()
+
+	failures = map[string]string{}
+	outputs, explained, actions := map[string]string{}, map[string]bool{}, map[string]int{}
+	for line := range bytes.Lines(out) {
+		var event struct{ Action, Test, Output string }
+		require.NoError(t, json.Unmarshal(line, &event))
+		if !strings.HasPrefix(event.Output, "=== ") {
+			outputs[event.Test] += event.Output
+		}
+		if event.Test == "" {
+			continue
+		}
+		actions[event.Action]++
+		if event.Action == "fail" && !explained[event.Test] {
+			failures[event.Test] = outputs[event.Test]
+			for i, c := range event.Test {
+				if c == '/' {
+					explained[event.Test[:i]] = true
+				}
+			}
+		}
+	}
+	if len(failures) == 0 {
+		require.NoError(t, err, outputs[""])
+	}
+	if actions["pass"] == 0 || actions["run"] != actions["pass"]+actions["fail"] || bytes.Contains(out, []byte(`"Output":"panic: `)) {
+		t.Fatalf("the tests did not run to the end:\n%s", out)
+	}
+	t.Logf("%d tests pass", actions["pass"])
+	return failures
+}
