@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# Runs etcd's own tests and services with this package in place of upstream's.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+swap=.build/swap tests=go.etcd.io/etcd/tests/v3/integration
+# This test ends differently, because this package returns the reason for a lost session.
+different='^TestElectionWithAuthEnabled$'
+run() { go test -modfile=$swap/go.mod -mod=mod -count=1 -timeout=20m "$@"; }
+
+go run ./internal/tools/swap -out $swap -tests
+run -race -shuffle=on ./internal/tests/interop/services -args -swapped
+run -run 'Election|STM|V3Lock' -skip "$different" $tests
+run $tests/clientv3/concurrency $tests/clientv3/experimental/recipes
+run -run 'Leasing|LeaseDeleteRange|LeaseFailureOverlap' $tests/clientv3/lease
+
+log=$swap/different.txt
+if run -run "$different" $tests >$log || ! grep -q 'Error: \[Campaign\] .*: mutex: session is expired' $log; then
+	echo "$different did not fail as expected; see $log" >&2
+	exit 1
+fi

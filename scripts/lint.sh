@@ -1,0 +1,29 @@
+#!/usr/bin/env bash
+# Lints the modules in the given folders, which must be all of the repository.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+lint=$(scripts/golangci-lint.sh) tags=check,peers,promtool
+status=0
+trap 'status=1' ERR
+set +e # report all findings in one run
+
+diff -U0 --label 'MODULES in the Makefile' --label found <(printf '%s\n' "$@" | sort) \
+	<(find . -name '.?*' -prune -o -name go.mod -exec dirname {} \; | sed 's,^\./,,' | sort)
+
+for module; do
+	(cd "$module" && "$lint" run --build-tags "$tags" ./...)
+	go fix -C "$module" -tags "$tags" -diff ./...
+	go mod tidy -C "$module" -diff
+done
+
+# Only virtual time may be slept through. No linter can tell which clock a file uses.
+for file in $(grep -rl --exclude-dir=.build --include='*_test.go' 'time\.Sleep' .); do
+	grep -qE 'synctest|concurrencytest|[vV]irtual|[bB]ubble' "$file" ||
+		{ echo "$file: time.Sleep in real time; wait for a state"; false; }
+done
+
+# One build covers 32 bits and Windows.
+GOOS=windows GOARCH=386 CGO_ENABLED=0 go build .
+go run ./internal/tools/mutants -check
+exit $status
