@@ -7,8 +7,6 @@ import (
 	"testing"
 	"testing/cryptotest"
 	"time"
-
-	"example.com/etcd/concurrency/internal/tests/robustness/workload"
 )
 
 // makeReplayable removes two sources of chance from the whole process until the test ends: Raft
@@ -26,7 +24,12 @@ func makeReplayable(t *testing.T, seed uint64) {
 // collectGarbage runs the collector about every virtual minute until ctx is canceled. The odd
 // interval avoids the instants at which other goroutines run.
 func collectGarbage(ctx context.Context) {
-	for workload.Pause(ctx, time.Minute+123457*time.Nanosecond) {
-		runtime.GC()
+	for tick := time.Tick(time.Minute + 123457*time.Nanosecond); ; {
+		select {
+		case <-tick:
+			runtime.GC()
+		case <-ctx.Done():
+			return
+		}
 	}
 }
