@@ -316,11 +316,11 @@ func TestQueue_KeptWatchEndsWithClient(t *testing.T) {
 	})
 }
 
-// watching counts the goroutines of watches in a bubble.
+// watching counts the watch streams in a bubble.
 func watching() (n int) {
 	stacks := make([]byte, 1<<20)
 	for stack := range strings.SplitSeq(string(stacks[:runtime.Stack(stacks, true)]), "\n\n") {
-		if strings.Contains(stack, "synctest bubble") && strings.Contains(stack, "watch.(*Watches).watchInto") {
+		if strings.Contains(stack, "synctest bubble") && strings.Contains(stack, "watch.(*stream).supervise(") {
 			n++
 		}
 	}

@@ -18,18 +18,18 @@ import (
 // this package.
 var barrierRows = []row{
 	{"B1", "a compaction lets nobody pass a barrier", []part{
-		{name: "Wait", run: compactedBarrier, plain: true, members: 1, upstream: "passed"},
-		{name: "Enter", run: compactedEnter, plain: true, members: 1, upstream: "entered alone"},
+		{name: "Wait", run: compactedBarrier, on: ownServer, paths: directPath, upstream: "passed"},
+		{name: "Enter", run: compactedEnter, on: ownServer, paths: directPath, upstream: "entered alone"},
 	}},
 	{"B2", "a wait at a barrier ends with its context", []part{
-		{name: "Wait", run: barrierContext, plain: true, upstream: "still waiting"},
-		{name: "Enter", run: enterContext, plain: true, upstream: "still waiting"},
+		{name: "Wait", run: barrierContext, paths: directPath, upstream: "still waiting"},
+		{name: "Enter", run: enterContext, paths: directPath, upstream: "still waiting"},
 	}},
-	{"B3", "a participant of a double barrier whose session is gone hears of it", []part{
-		{run: deadParticipant, plain: true, upstream: "still waiting"},
+	{"B3", "Enter fails when its session is lost", []part{
+		{run: deadParticipant, paths: directPath, upstream: "still waiting"},
 	}},
-	{"B4", "who dies before all have come is not counted, who dies inside keeps nobody from leaving", []part{
-		{run: theDead, plain: true},
+	{"B4", "a double barrier does not count participants whose sessions are lost", []part{
+		{run: theDead, paths: directPath},
 	}},
 }
 
@@ -87,22 +87,13 @@ func (e *env) compactedWatch() (*clientv3.Client, *fault.Faults) {
 	return c, f
 }
 
-// stays is for how long a call must not return. Upstream's, which is to be seen to return, has
-// the time for it.
-func (e *env) stays() time.Duration {
-	if ours(e.lib) {
-		return dwell
-	}
-	return ample
-}
-
 func compactedBarrier(e *env) error {
 	c, f := e.compactedWatch()
 	holder := e.barrier(e.client())
 	e.must(holder.Hold(e.Context()))
 	call := etcdtest.Go(func() error { return e.barrier(c).Wait(e.Context()) })
 	etcdtest.Eventually(e, func() bool { return f.Count(fault.Watch) > 0 }, "the wait watches")
-	if returned(call, e.stays()) {
+	if returned(call, e.early) {
 		return errors.New("passed a barrier that is held")
 	}
 	e.must(holder.Release(e.Context()))
@@ -113,7 +104,7 @@ func compactedEnter(e *env) error {
 	c, f := e.compactedWatch()
 	_, _, one := e.enters(c, 2, 1)
 	etcdtest.Eventually(e, func() bool { return f.Count(fault.Watch) > 0 }, "the wait watches")
-	if returned(one, e.stays()) {
+	if returned(one, e.early) {
 		return errors.New("entered alone")
 	}
 	_, _, two := e.enters(e.client(), 2, 2)
@@ -124,21 +115,21 @@ func barrierContext(e *env) error {
 	ctx, cancel := context.WithTimeout(e.Context(), 50*time.Millisecond)
 	defer cancel()
 	e.must(e.barrier(e.client()).Hold(e.Context()))
-	return ends(etcdtest.Go(func() error { return e.barrier(e.client()).Wait(ctx) }), soon, context.DeadlineExceeded)
+	return ends(etcdtest.Go(func() error { return e.barrier(e.client()).Wait(ctx) }), e.soon(), context.DeadlineExceeded)
 }
 
 func enterContext(e *env) error {
 	ctx, cancel := context.WithTimeout(e.Context(), 50*time.Millisecond)
 	defer cancel()
 	b := e.doubleBarrier(e.session(e.client(), library.SessionOptions{}), 2)
-	return ends(etcdtest.Go(func() error { return b.Enter(ctx) }), soon, context.DeadlineExceeded)
+	return ends(etcdtest.Go(func() error { return b.Enter(ctx) }), e.soon(), context.DeadlineExceeded)
 }
 
 func deadParticipant(e *env) error {
 	s, _, call := e.enters(e.client(), 2, 1)
 	_, err := e.plain.Revoke(e.Context(), s.Lease())
 	e.must(err)
-	return ends(call, soon, e.lib.ErrSessionExpired)
+	return ends(call, e.soon(), e.lib.ErrSessionExpired)
 }
 
 func theDead(e *env) error {

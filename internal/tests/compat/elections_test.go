@@ -17,47 +17,47 @@ import (
 
 var electionRows = []row{
 	{"E1", "Campaign proves its own candidacy: never two leaders", []part{
-		{run: twoLeaders, queue: true, form: candidacy, upstream: "returned <nil>"},
+		{run: twoLeaders, form: candidacy, pairs: true, upstream: "returned <nil>"},
 	}},
 	{"E2", "a failed Campaign withdraws its candidacy, whatever failed", []part{
-		{name: "lost answer", run: lostJoin, queue: true, form: candidacy, upstream: "the key stays"},
-		{name: "compaction", run: compactedCampaign, wire: true, members: 1, form: candidacy, upstream: "the key stays"},
-		{name: "unreachable", run: unreachable, queue: true, form: candidacy, wire: true, upstream: "blocked"},
+		{name: "lost answer", run: lostJoin, form: candidacy, pairs: true, upstream: "the key stays"},
+		{name: "compaction", run: compactedCampaign, on: ownRealServer, paths: remotePaths, form: candidacy, upstream: "the key stays"},
+		{name: "unreachable", run: unreachable, paths: remotePaths, form: candidacy, pairs: true, upstream: "blocked"},
 	}},
 	{"E3", "L1, L5, L6, L7, L12 and L15 hold for Campaign", []part{
-		{name: "L1", run: revokedWaiter, queue: true, form: candidacy, upstream: "still waiting"},
-		{name: "L5", run: unreachable, queue: true, wire: true, form: candidacy, upstream: "blocked"},
-		{name: "L6", run: compactedWait, queue: true, wire: true, members: 1, form: candidacy, upstream: "compacted"},
-		{name: "L6, before a watch", run: compactedBeforeWatch, queue: true, members: 1, form: candidacy, upstream: "compacted"},
-		{name: "L7", run: quorumLost, queue: true, members: 3, form: candidacy, upstream: "still waiting"},
-		{name: "L12", run: headerAfterWait, queue: true, form: candidacy, upstream: "older than the release"},
-		{name: "L15", run: refusedJoin, queue: true, form: candidacy, upstream: "ended by"},
+		{name: "L1", run: revokedWaiter, form: candidacy, pairs: true, upstream: "still waiting"},
+		{name: "L5", run: unreachable, paths: remotePaths, form: candidacy, pairs: true, upstream: "blocked"},
+		{name: "L6", run: compactedWait, on: ownRealServer, paths: remotePaths, form: candidacy, pairs: true, upstream: "compacted"},
+		{name: "L6, before a watch", run: compactedBeforeWatch, on: ownServer, form: candidacy, pairs: true, upstream: "compacted"},
+		{name: "L7", run: quorumLost, on: threeMembers, form: candidacy, pairs: true, upstream: "still waiting"},
+		{name: "L12", run: headerAfterWait, form: candidacy, pairs: true, upstream: "older than the release"},
+		{name: "L15", run: refusedJoin, form: candidacy, pairs: true, upstream: "ended by"},
 	}},
-	{"E4", "a failed Resign or Unlock can be repeated", []part{
-		{name: "Resign", run: releaseAgain, queue: true, form: candidacy, upstream: "the key stays"},
-		{name: "Unlock", run: releaseAgain, queue: true, form: lock},
+	{"E4", "a failed Resign or Unlock can be retried", []part{
+		{name: "Resign", run: releaseAgain, form: candidacy, pairs: true, upstream: "the key stays"},
+		{name: "Unlock", run: releaseAgain, pairs: true},
 	}},
-	{"E5", "Proclaim of who does not lead is ErrElectionNotLeader, every time", []part{
+	{"E5", "Proclaim returns ErrElectionNotLeader unless the handle leads", []part{
 		{name: "deposed", run: proclaimDeposed, form: candidacy, upstream: "key is not provided"},
-		{name: "waiting", run: proclaimWaiting, form: candidacy, child: true, upstream: "returned <nil>"},
+		{name: "waiting", run: proclaimWaiting, on: realServer, form: candidacy, isolate: upstreamOnly, upstream: "returned <nil>"},
 	}},
-	{"E6", "ResumeElection looks at the same keys as the election that it resumes", []part{
+	{"E6", "ResumeElection uses the keys of the election that it resumes", []part{
 		{name: "name", run: resumeByName, form: candidacy, upstream: "another election"},
 		{name: "stored prefix", run: resumeByPrefix, form: candidacy},
 	}},
-	{"E7", "Observe tells leaders only, survives faults, and skips stale values", []part{
-		{name: "compaction", run: observeCompaction, form: candidacy, wire: true, members: 1, upstream: "closed"},
-		{name: "compaction before a watch", run: observeBeforeWatch, form: candidacy, members: 1, upstream: "closed"},
+	{"E7", "Observe reports leaders only, survives faults, and skips stale values", []part{
+		{name: "compaction", run: observeCompaction, on: ownRealServer, paths: remotePaths, form: candidacy, upstream: "closed"},
+		{name: "compaction before a watch", run: observeBeforeWatch, on: ownServer, form: candidacy, upstream: "closed"},
 		{name: "slow reader", run: observeSlowly, form: candidacy, upstream: "values were kept"},
 		{name: "leaders", run: observeLeaders, form: candidacy},
 		{name: "end", run: observeEnds, form: candidacy},
 	}},
-	{"E8", "Key and Rev are empty unless elected", []part{
-		{run: keyWhileWaiting, form: candidacy, child: true, upstream: "while waiting"},
+	{"E8", "Key and Rev are empty until the candidate is elected", []part{
+		{run: keyWhileWaiting, on: realServer, form: candidacy, isolate: upstreamOnly, upstream: "while waiting"},
 	}},
-	{"E9", "who owns and whose repeated Campaign or Lock fails on its context still owns", []part{
-		{name: "Campaign", run: acquireAgain, queue: true, alone: true, form: candidacy, upstream: "not the owner"},
-		{name: "Lock", run: acquireAgain, queue: true, alone: true, form: lock},
+	{"E9", "a holder keeps the lock if a second Campaign or Lock is canceled", []part{
+		{name: "Campaign", run: acquireAgain, form: candidacy, upstream: "not the owner"},
+		{name: "Lock", run: acquireAgain},
 	}},
 }
 
@@ -72,7 +72,7 @@ func twoLeaders(e *env) error {
 	if err := ends(alive, ample, nil); err != nil {
 		return fmt.Errorf("C: %w", err)
 	}
-	return ends(dead, soon, e.lib.ErrSessionExpired)
+	return ends(dead, e.soon(), e.lib.ErrSessionExpired)
 }
 
 // A Campaign that fails because of a compaction leaves nothing; one that does not
@@ -84,7 +84,7 @@ func compactedCampaign(e *env) error {
 	watches, gets := waiter.faults.Count(fault.Watch), waiter.faults.Count(fault.Get)
 	waiter.proxy.Refuse()
 	waiter.proxy.Cut()
-	e.bury()
+	e.compact()
 	waiter.proxy.Accept()
 	etcdtest.Eventually(e, func() bool {
 		return !call.Running() || waiter.noticed(watches, gets)
@@ -93,7 +93,7 @@ func compactedCampaign(e *env) error {
 		e.must(holder.release(e.Context()))
 		return ends(call, ample, nil)
 	}
-	return e.leaves(waiter.place(), soon)
+	return e.leaves(waiter.place(), e.soon())
 }
 
 // election is a new handle for a new party.
@@ -115,7 +115,7 @@ func releaseAgain(e *env) error {
 	if err := p.handles[len(p.handles)-1].release(e.Context()); err != nil {
 		return err
 	}
-	return e.leaves(p.place(), soon)
+	return e.leaves(p.place(), e.soon())
 }
 
 func proclaimDeposed(e *env) error {
@@ -128,7 +128,7 @@ func proclaimDeposed(e *env) error {
 			return fmt.Errorf("returned %w", err)
 		}
 	}
-	if len(e.line()) > 0 {
+	if len(e.queued()) > 0 {
 		return errors.New("wrote")
 	}
 	return nil
@@ -139,7 +139,7 @@ func proclaimWaiting(e *env) error {
 	e.must(leader.Campaign(e.Context(), "a"))
 	el, _ := e.election()
 	call := etcdtest.Go(func() error { return el.Campaign(e.Context(), "b") })
-	e.waitLine(2)
+	e.waitKeys(2)
 	// The key stands in line a moment before its owner has the answer.
 	for range 50 {
 		if err := el.Proclaim(e.Context(), "c"); err != e.lib.ErrElectionNotLeader {
@@ -186,7 +186,7 @@ func resumed(e *env, suffix string) error {
 		return fmt.Errorf("who waits for the resumed leader: %w", err)
 	}
 	last := etcdtest.Go(func() error { return again.Campaign(e.Context(), "c") })
-	e.waitLine(2)
+	e.waitKeys(2)
 	e.must(rival.release(e.Context()))
 	return ends(last, ample, nil)
 }
@@ -228,7 +228,7 @@ func observeCompaction(e *env) error {
 	watcher.proxy.Refuse()
 	watcher.proxy.Cut()
 	e.must(el.Proclaim(e.Context(), "b"))
-	e.bury()
+	e.compact()
 	watcher.proxy.Accept()
 	if got := next(ch, ample); got != "b" {
 		return fmt.Errorf("observed %s", got)
@@ -294,7 +294,7 @@ func observeLeaders(e *env) error {
 	e.must(a.Campaign(e.Context(), "a1"))
 	b, waiter := e.election()
 	call := etcdtest.Go(func() error { return b.Campaign(e.Context(), "b1") })
-	e.waitLine(2)
+	e.waitKeys(2)
 	_, err := e.plain.Put(e.Context(), waiter.place(), "b2", clientv3.WithLease(waiter.session.Lease()))
 	e.must(err)
 	e.must(a.Proclaim(e.Context(), "a2"))
@@ -328,7 +328,7 @@ func observeEnds(e *env) error {
 			next(ch, ample)
 		}
 		cancel()
-		if got := next(ch, soon); got != "(closed)" {
+		if got := next(ch, e.soon()); got != "(closed)" {
 			return fmt.Errorf("after the end of its context, observed %s", got)
 		}
 	}
@@ -361,7 +361,7 @@ func keyWhileWaiting(e *env) error {
 func (p *party) queueCampaign(el library.Election, n int) *etcdtest.Call {
 	p.Helper()
 	call := etcdtest.Go(func() error { return el.Campaign(p.Context(), "waits") })
-	p.waitLine(n)
+	p.waitKeys(n)
 	etcdtest.Eventually(p, func() bool { return p.faults.Count(fault.Watch) > 0 }, "the candidate waits")
 	return call
 }
@@ -397,7 +397,7 @@ func (p *party) acquireAgain(hold func() *fault.Gate) error {
 	case <-call.Done():
 	}
 	cancel()
-	if !returned(call, soon) {
+	if !returned(call, p.soon()) {
 		return errors.New("the repeated acquisition is blocked")
 	}
 	p.faults.Clear()
@@ -412,5 +412,5 @@ func (p *party) acquireAgain(hold func() *fault.Gate) error {
 	if err := h.release(p.Context()); err != nil {
 		return fmt.Errorf("the release: %w", err)
 	}
-	return p.leaves(p.place(), soon)
+	return p.leaves(p.place(), p.soon())
 }

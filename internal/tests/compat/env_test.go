@@ -6,13 +6,14 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"strconv"
+	"sync/atomic"
 	"testing"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/namespace"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
@@ -21,9 +22,6 @@ import (
 )
 
 const (
-	// soon is the second within which a call has to return after the end of its context, and a waiter
-	// after the loss of its key.
-	soon = time.Second
 	// ample is long enough for anything that correct code does at once.
 	ample = 10 * time.Second
 	// handed is long enough for what correct code does once a cluster has another leader. The server
@@ -49,6 +47,8 @@ type form string
 const (
 	lock      form = "lock"
 	candidacy form = "candidacy"
+	// eitherForm makes a part run in both forms.
+	eitherForm form = "either"
 )
 
 // variant is the setup of one run of a case.
@@ -74,14 +74,12 @@ type env struct {
 	lib     library.Library
 	cluster *etcdtest.Cluster // nil in virtual time
 	bubble  *virtual.Bubble   // nil in real time
-	clients int               // that were made in the bubble
+	clients *atomic.Int64     // that were made in the bubble
 	auth    bool
 	// plain is a client of its own, without faults, on the same path.
 	plain *clientv3.Client
 	// name is the name of the lock or the election, and begins all keys of the run.
 	name string
-	// note is added to the result in the table.
-	note string
 	// early is how long a test waits for a call that might return too early: ample if the row expects it.
 	early time.Duration
 }
@@ -94,13 +92,13 @@ func newEnv(t *testing.T, lib library.Library, v variant, p *part) *env {
 	if !ours(lib) && p.upstream != "" {
 		e.early = ample
 	}
-	switch {
-	case p.auth:
+	switch p.on {
+	case authServer:
 		e.auth = true
 		e.cluster = secret.borrow(t)
-	case p.members == 1:
+	case ownServer, ownRealServer:
 		e.cluster = single.borrow(t)
-	case p.members == 3:
+	case threeMembers:
 		e.cluster = triple.borrow(t)
 	default:
 		e.cluster = shared()
@@ -109,8 +107,28 @@ func newEnv(t *testing.T, lib library.Library, v variant, p *part) *env {
 	return e
 }
 
+func newVirtualEnv(b *virtual.Bubble, lib library.Library, v variant) *env {
+	e := &env{T: b.T(), variant: v, lib: lib, name: "compat", early: dwell, bubble: b, clients: new(atomic.Int64)}
+	e.plain = e.client()
+	return e
+}
+
+// soon returns how long a call may take that has to return at once. The package promises a second,
+// which only virtual time can check on a busy machine.
+func (e *env) soon() time.Duration {
+	if e.bubble == nil && ours(e.lib) {
+		return ample
+	}
+	return time.Second
+}
+
 // client returns a new client on the path of the run.
 func (e *env) client(endpoints ...string) *clientv3.Client {
+	if e.bubble != nil && e.path == inProcess {
+		c := v3client.New(e.bubble.Server().Etcd())
+		e.Cleanup(func() { c.Close() })
+		return c
+	}
 	if e.bubble != nil {
 		c, _ := e.remote()
 		return c
@@ -132,16 +150,22 @@ func (e *env) client(endpoints ...string) *clientv3.Client {
 
 // remote returns a client in virtual time, and its network.
 func (e *env) remote() (*clientv3.Client, *virtual.Network) {
-	e.clients++
-	c, n := e.bubble.Client(strconv.Itoa(e.clients))
+	c, n := e.bubble.Client(fmt.Sprint(e.clients.Add(1)))
 	return e.inNamespace(c), n
 }
 
-// away returns a client in virtual time with a constant round trip.
-func (e *env) away(rtt time.Duration) *clientv3.Client {
-	c, n := e.remote()
-	n.SetRoundTrip(virtual.RoundTrip{Min: rtt, Max: rtt})
-	return c
+// stallable returns a client, and a function that holds up all its traffic for some time.
+func (e *env) stallable() (c *clientv3.Client, stall func(time.Duration)) {
+	if e.bubble != nil {
+		c, n := e.remote()
+		return c, n.Stall
+	}
+	p := e.proxy()
+	return e.client(p.Endpoint()), func(d time.Duration) {
+		p.Stall()
+		timer := time.AfterFunc(d, p.Resume)
+		e.Cleanup(func() { timer.Stop() })
+	}
 }
 
 // inNamespace puts the client into the namespace of the run, if it has one.
@@ -197,8 +221,8 @@ func (e *env) value(key string) string {
 	return string(resp.Kvs[0].Value)
 }
 
-// bury writes 20 revisions and compacts the store at the last one.
-func (e *env) bury() {
+// compact writes 20 revisions and compacts the store at the last one.
+func (e *env) compact() {
 	e.Helper()
 	var rev int64
 	for i := range 20 {
@@ -208,11 +232,11 @@ func (e *env) bury() {
 	e.must(err)
 }
 
-// line returns the keys in the queue, the oldest first.
-func (e *env) line() []*mvccpb.KeyValue { return etcdtest.Keys(e, e.plain, e.name+"/") }
+// queued returns the keys in the queue, the oldest first.
+func (e *env) queued() []*mvccpb.KeyValue { return etcdtest.Keys(e, e.plain, e.name+"/") }
 
-// waitLine waits until n keys are in the queue.
-func (e *env) waitLine(n int) { etcdtest.WaitKeys(e, e.plain, e.name+"/", n) }
+// waitKeys waits until n keys are in the queue.
+func (e *env) waitKeys(n int) { etcdtest.WaitKeys(e, e.plain, e.name+"/", n) }
 
 // leaves returns nil if the key is deleted within d.
 func (e *env) leaves(key string, d time.Duration) error {
@@ -271,164 +295,4 @@ func ends(c *etcdtest.Call, d time.Duration, want error) error {
 // closes reports whether the channel is closed within d.
 func closes(ch <-chan struct{}, d time.Duration) bool {
 	return returned(etcdtest.Go(func() error { <-ch; return nil }), d)
-}
-
-// contender is a handle of a lock or an election.
-type contender interface {
-	acquire(ctx context.Context) error
-	release(ctx context.Context) error
-	Key() string
-	Header() *pb.ResponseHeader
-}
-
-type lockHandle struct{ library.Mutex }
-
-func (l lockHandle) acquire(ctx context.Context) error { return l.Lock(ctx) }
-func (l lockHandle) release(ctx context.Context) error { return l.Unlock(ctx) }
-
-type candidate struct {
-	library.Election
-
-	value string
-}
-
-func (c candidate) acquire(ctx context.Context) error { return c.Campaign(ctx, c.value) }
-func (c candidate) release(ctx context.Context) error { return c.Resign(ctx) }
-
-// party is a participant: a client, a session, and its handles.
-type party struct {
-	*env
-	client  *clientv3.Client
-	faults  *fault.Faults
-	proxy   *fault.Proxy     // nil unless it was asked for, and in virtual time
-	network *virtual.Network // likewise, and in real time
-	session library.Session
-	handles []contender
-}
-
-// partyOptions are the options of a participant.
-type partyOptions struct {
-	ttl    int
-	proxy  bool
-	client *clientv3.Client
-}
-
-func (e *env) party(o partyOptions) *party {
-	e.Helper()
-	p := &party{env: e, client: o.client}
-	switch {
-	case o.proxy && e.bubble != nil:
-		p.client, p.network = e.remote()
-	case o.proxy:
-		p.proxy = e.proxy()
-		p.client = e.client(p.proxy.Endpoint())
-	case p.client == nil:
-		p.client = e.client()
-	}
-	p.faults = fault.Wrap(p.client)
-	p.session = e.session(p.client, library.SessionOptions{TTL: o.ttl})
-	p.handles = []contender{p.handle()}
-	if e.pair {
-		p.handles = append(p.handles, p.handle())
-	}
-	return p
-}
-
-// stall stops all traffic of the party.
-func (p *party) stall() {
-	if p.network != nil {
-		p.network.Stall(time.Hour)
-		return
-	}
-	p.proxy.Stall()
-}
-
-// resume ends a stall.
-func (p *party) resume() {
-	if p.network != nil {
-		p.network.Calm()
-		return
-	}
-	p.proxy.Resume()
-}
-
-// handle returns a new handle of the session.
-func (p *party) handle() contender {
-	if p.form == candidacy {
-		return candidate{p.session.NewElection(p.name), p.place()}
-	}
-	return lockHandle{p.session.NewMutex(p.name)}
-}
-
-// place returns the session's key in the queue.
-func (p *party) place() string { return p.name + "/" + strconv.FormatInt(int64(p.session.Lease()), 16) }
-
-// acquire calls all handles at the same time. They have to return the same.
-func (p *party) acquire(ctx context.Context) error {
-	var calls []*etcdtest.Call
-	for _, h := range p.handles {
-		calls = append(calls, etcdtest.Go(func() error { return h.acquire(ctx) }))
-	}
-	<-calls[0].Done()
-	for _, c := range calls[1:] {
-		if !returned(c, handed) || c.Err() != calls[0].Err() {
-			return fmt.Errorf("two handles of a session: one %v, the other %v", calls[0].Err(), c.Err())
-		}
-	}
-	return calls[0].Err()
-}
-
-// start starts an acquisition in the background.
-func (p *party) start(ctx context.Context) *etcdtest.Call {
-	return etcdtest.Go(func() error { return p.acquire(ctx) })
-}
-
-// noticed reports whether the party, which waits, has noticed an event: it has started another watch, or a party of
-// this package has read the queue.
-func (p *party) noticed(watches, gets int) bool {
-	return p.faults.Count(fault.Watch) > watches || ours(p.lib) && p.faults.Count(fault.Get) > gets
-}
-
-// queue starts the party, and returns when it is the nth in the queue and watches, once for each handle. A session of
-// this package may still have the watch of an earlier wait.
-func (p *party) queue(ctx context.Context, n int) *etcdtest.Call {
-	p.Helper()
-	before := p.faults.Count(fault.Watch)
-	call := p.start(ctx)
-	p.waitLine(n)
-	want := before + len(p.handles)
-	if ours(p.lib) && before > 0 {
-		want--
-	}
-	etcdtest.Eventually(p, func() bool {
-		return !call.Running() || p.faults.Count(fault.Watch) >= want
-	}, "%d watches", want)
-	if !call.Running() {
-		p.Fatalf("who was to wait in line returned %v", call.Err())
-	}
-	return call
-}
-
-// release releases all handles, one after the other.
-func (p *party) release(ctx context.Context) error {
-	var first error
-	for _, h := range p.handles {
-		if err := h.release(ctx); err != nil && first == nil {
-			first = err
-		}
-	}
-	return first
-}
-
-// revoke revokes the lease of the party with another client.
-func (p *party) revoke() {
-	p.Helper()
-	_, err := p.plain.Revoke(p.Context(), p.session.Lease())
-	p.must(err)
-}
-
-// owns reports whether the party's key is the oldest in the queue.
-func (p *party) owns() bool {
-	line := p.line()
-	return len(line) > 0 && string(line[0].Key) == p.place()
 }

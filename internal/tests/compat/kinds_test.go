@@ -24,7 +24,7 @@ var kindRows = []row{
 		{name: "writer", run: writerGivesUp, upstream: "still waiting"},
 	}},
 	{"K3", "a compaction before the watch of a reader does not end its wait", []part{
-		{run: compactedReader, members: 1},
+		{run: compactedReader, on: ownServer},
 	}},
 	{"K4", "readers and a Mutex of the same name exclude each other", []part{
 		{name: "reader behind", run: readerBehindMutex, upstream: "reads beside the Mutex"},
@@ -68,7 +68,7 @@ func (e *env) behindWriter(
 	e.must(writer.Lock(ctx))
 	m := waiter.shared()
 	call = etcdtest.Go(func() error { return how(m, ctx) })
-	e.waitLine(2)
+	e.waitKeys(2)
 	etcdtest.Eventually(e, func() bool { return waiter.faults.Count(fault.Watch) > 0 }, "it waits")
 	return writer, waiter, call
 }
@@ -80,9 +80,9 @@ func phantomWriter(e *env) error { return phantom(e, shareable.Lock) }
 func phantom(e *env, how func(shareable, context.Context) error) error {
 	writer, waiter, call := e.behindWriter(e.Context(), how)
 	waiter.revoke()
-	e.waitLine(1)
+	e.waitKeys(1)
 	if ours(e.lib) {
-		return ends(call, soon, e.lib.ErrSessionExpired)
+		return ends(call, e.soon(), e.lib.ErrSessionExpired)
 	}
 	e.must(writer.Unlock(e.Context()))
 	if !returned(call, ample) {
@@ -102,9 +102,9 @@ func givesUp(e *env, how func(shareable, context.Context) error) error {
 	defer cancel()
 	writer, _, call := e.behindWriter(ctx, how)
 	cancel()
-	err := ends(call, soon, context.Canceled)
+	err := ends(call, e.soon(), context.Canceled)
 	if err == nil {
-		e.waitLine(1)
+		e.waitKeys(1)
 		return nil
 	}
 	e.must(writer.Unlock(e.Context()))
@@ -121,7 +121,7 @@ func compactedReader(e *env) error {
 	etcdtest.Eventually(e, func() bool {
 		return !call.Running() || waiter.faults.Count(fault.Watch) > 1
 	}, "the waiter watches again")
-	if !call.Running() {
+	if returned(call, dwell) {
 		return fmt.Errorf("the wait ended: %w", call.Err())
 	}
 	e.must(writer.Unlock(e.Context()))
@@ -133,14 +133,8 @@ func readerBehindMutex(e *env) error {
 	m, reader := holder.session.NewMutex(e.name), waiter.shared()
 	e.must(m.Lock(e.Context()))
 	call := etcdtest.Go(func() error { return reader.RLock(e.Context()) })
-	e.waitLine(2)
-	if !ours(e.lib) && returned(call, ample) {
-		return errors.New("reads beside the Mutex")
-	}
-	etcdtest.Eventually(e, func() bool {
-		return !call.Running() || waiter.faults.Count(fault.Watch) > 1
-	}, "it waits")
-	if !call.Running() {
+	e.waitKeys(2)
+	if returned(call, e.early) {
 		return errors.New("reads beside the Mutex")
 	}
 	e.must(m.Unlock(e.Context()))
@@ -155,16 +149,11 @@ func mutexBehindReaders(e *env) error {
 	e.must(b.RLock(e.Context()))
 	m := parties[2].session.NewMutex(e.name)
 	call := etcdtest.Go(func() error { return m.Lock(e.Context()) })
-	e.waitLine(3)
+	e.waitKeys(3)
 	etcdtest.Eventually(e, func() bool { return parties[2].faults.Count(fault.Watch) > 0 }, "it waits")
-	watches := parties[2].faults.Count(fault.Watch)
 	e.must(b.RUnlock(e.Context()))
-	e.waitLine(2)
-	// This package's goes on with the watch that it has.
-	etcdtest.Eventually(e, func() bool {
-		return ours(e.lib) || !call.Running() || parties[2].faults.Count(fault.Watch) > watches
-	}, "it watches the other reader")
-	if !call.Running() {
+	e.waitKeys(2)
+	if returned(call, dwell) {
 		return fmt.Errorf("locked beside a reader: %w", call.Err())
 	}
 	e.must(a.RUnlock(e.Context()))

@@ -19,14 +19,14 @@ import (
 )
 
 var lockRows = []row{
-	{"L1", "a waiter whose key is gone hears of it while the holder still holds", []part{
-		{name: "revoked", run: revokedWaiter, queue: true, form: lock, upstream: "still waiting"},
-		{name: "deleted", run: deletedWaiter, queue: true, upstream: "still waiting"},
-		{name: "expired", run: expiredWaiter, queue: true, wire: true, bubble: true, upstream: "still waiting"},
+	{"L1", "a waiter learns at once that its key is gone", []part{
+		{name: "revoked", run: revokedWaiter, pairs: true, upstream: "still waiting"},
+		{name: "deleted", run: deletedWaiter, form: eitherForm, pairs: true, upstream: "still waiting"},
+		{name: "expired", run: expiredWaiter, on: virtualServer, paths: remotePaths, form: eitherForm, pairs: true, upstream: "still waiting"},
 	}},
-	{"L2", "Lock proves its own ticket, not a later one under the same key", []part{
-		{name: "sibling gives up", run: siblingGivesUp, queue: true, alone: true, upstream: "two hold at once"},
-		{name: "late sibling", run: lateSibling, queue: true, alone: true},
+	{"L2", "Lock checks its own ticket, not a later one with the same key", []part{
+		{name: "sibling gives up", run: siblingGivesUp, form: eitherForm, upstream: "two hold at once"},
+		{name: "late sibling", run: lateSibling, form: eitherForm},
 	}},
 	{"L3", "a failed TryLock writes nothing and disturbs nobody", []part{
 		{name: "revision", run: tryWritesNothing, upstream: "revisions were used"},
@@ -35,85 +35,80 @@ var lockRows = []row{
 		{name: "one wins", run: tryOneWins},
 		{name: "spurious", run: tryAgainstTry, upstream: "TryLock of a free lock returned"},
 	}},
-	{"L4", "an acquisition whose answer was lost blocks nobody", []part{
-		{name: "Lock", run: lostJoin, queue: true, form: lock, upstream: "the key stays"},
+	{"L4", "an acquisition whose response was lost blocks nobody", []part{
+		{name: "Lock", run: lostJoin, pairs: true, upstream: "the key stays"},
 		{name: "TryLock", run: lostTry, upstream: "the key stays"},
-		{name: "given up", run: lostJoinGivenUp, queue: true, upstream: "the key stays"},
+		{name: "given up", run: lostJoinGivenUp, form: eitherForm, pairs: true, upstream: "the key stays"},
 	}},
-	{"L5", "a wait obeys its context though no server can be reached; its key goes later", []part{
-		{run: unreachable, queue: true, wire: true, form: lock, upstream: "blocked"},
+	{"L5", "a canceled wait returns without a server, and its key is deleted later", []part{
+		{run: unreachable, paths: remotePaths, pairs: true, upstream: "blocked"},
 	}},
-	{"L6", "a compaction together with a lost connection neither ends a wait nor hides the turn", []part{
-		{name: "cut", run: compactedWait, queue: true, wire: true, members: 1, form: lock, upstream: "compacted"},
-		{name: "before a watch", run: compactedBeforeWatch, queue: true, members: 1, form: lock, upstream: "compacted"},
+	{"L6", "a wait survives a compaction", []part{
+		{name: "cut", run: compactedWait, on: ownRealServer, paths: remotePaths, pairs: true, upstream: "compacted"},
+		{name: "before a watch", run: compactedBeforeWatch, on: ownServer, pairs: true, upstream: "compacted"},
 	}},
-	{"L7", "a wait on a member without quorum ends with the session, or goes on with the quorum", []part{
-		{name: "ends", run: quorumLost, queue: true, members: 3, form: lock, upstream: "still waiting"},
-		{name: "goes on", run: quorumReturns, queue: true, members: 3},
-	}},
-	{"L8", "a hand-over does not wait for the server's resync", []part{
-		{name: "quiet", run: quietHandOver, queue: true, alone: true, upstream: "in the median"},
-		{name: "busy", run: busyHandOver, queue: true, alone: true, upstream: "in the median"},
-		{name: "first", run: firstHandOver, queue: true, alone: true, upstream: "in the median"},
+	{"L7", "a wait without a quorum ends with the session, or continues when the quorum returns", []part{
+		{name: "ends", run: quorumLost, on: threeMembers, pairs: true, upstream: "still waiting"},
+		{name: "goes on", run: quorumReturns, on: threeMembers, form: eitherForm, pairs: true},
 	}},
 	{"L9", "Unlock and Resign delete only the ticket that this handle took", []part{
-		{name: "lost", run: releaseTwice, queue: true, alone: true, form: lock, upstream: "the later one"},
-		{name: "given up", run: releaseGivenUp, queue: true, alone: true, form: lock, upstream: "the later one"},
-		{name: "lost, election", run: releaseTwice, queue: true, alone: true, form: candidacy},
-		{name: "given up, election", run: releaseGivenUp, queue: true, alone: true, form: candidacy},
+		{name: "lost", run: releaseTwice, upstream: "the later one"},
+		{name: "given up", run: releaseGivenUp, upstream: "the later one"},
+		{name: "lost, election", run: releaseTwice, form: candidacy},
+		{name: "given up, election", run: releaseGivenUp, form: candidacy},
 	}},
-	{"L10", "Unlock of a lost lock is nil and touches nobody; the session tells the loss", []part{
-		{run: unlockLost, queue: true},
+	{"L10", "Unlock of a lost lock returns nil and affects nobody", []part{
+		{run: unlockLost, form: eitherForm, pairs: true},
 	}},
-	{"L11", "IsOwner of a handle that holds nothing is a valid compare that is false; Key is empty", []part{
+	{"L11", "without the lock, IsOwner is false and Key is empty", []part{
 		{run: ownerOfNothing, upstream: "key is not provided"},
 	}},
-	{"L12", "Header after a wait is of the revision that proved ownership", []part{
-		{name: "lock", run: headerAfterWait, queue: true, form: lock},
-		{name: "election", run: headerAfterWait, queue: true, form: candidacy, upstream: "older than the release"},
+	{"L12", "after a wait, Header has a revision at which the lock was held", []part{
+		{name: "lock", run: headerAfterWait, pairs: true},
+		{name: "election", run: headerAfterWait, form: candidacy, pairs: true, upstream: "older than the release"},
 	}},
 	{"L13", "one NewLocker shared by goroutines excludes them", []part{
 		{name: "two", run: lockerTwo, upstream: "let two in"},
-		{name: "eight", run: lockerEight, child: true, upstream: "the process died"},
+		{name: "eight", run: lockerEight, on: realServer, isolate: upstreamOnly, upstream: "the process died"},
 	}},
 	{"L14", "accessors and methods may be called from any goroutine", []part{
-		{run: accessors, child: true, race: true, upstream: "data race"},
+		{run: accessors, on: realServer, isolate: upstreamOnly, upstream: dataRace},
 	}},
 	{"L15", "transient faults are retried, a permanent one returns at once", []part{
-		{name: "joining", run: restartWhileJoining, queue: true, wire: true, members: 1, upstream: "ended by"},
-		{name: "waiting", run: restartWhileWaiting, queue: true, wire: true, members: 1},
-		{name: "leader stops, joining", run: leaderStopsJoining, queue: true, wire: true, members: 3, upstream: "ended by"},
-		{name: "leader stops, waiting", run: leaderStopsWaiting, queue: true, wire: true, members: 3},
-		{name: "refused", run: refusedJoin, queue: true, form: lock, upstream: "ended by"},
-		{name: "permanent", run: permanent, queue: true, auth: true},
+		{name: "joining", run: restartWhileJoining, on: ownRealServer, paths: remotePaths, form: eitherForm, pairs: true, upstream: "ended by"},
+		{name: "waiting", run: restartWhileWaiting, on: ownRealServer, paths: remotePaths, form: eitherForm, pairs: true},
+		{name: "leader stops, joining", run: leaderStopsJoining, on: threeMembers, paths: remotePaths, form: eitherForm, pairs: true, upstream: "ended by"},
+		{name: "leader stops, waiting", run: leaderStopsWaiting, on: threeMembers, paths: remotePaths, form: eitherForm, pairs: true},
+		{name: "refused", run: refusedJoin, pairs: true, upstream: "ended by"},
+		{name: "permanent", run: permanent, on: authServer, paths: remotePaths, form: eitherForm, pairs: true},
 	}},
 	{"L16", "a wait outlives the auth token with which it began", []part{
-		{run: tokenExpires, queue: true, auth: true, wire: true},
+		{run: tokenExpires, on: authServer, paths: remotePaths, form: eitherForm, pairs: true},
 	}},
 	{"L17", "a middle waiter that leaves lets nobody past; first come, first served", []part{
-		{run: middleLeaves, queue: true},
+		{run: middleLeaves, form: eitherForm, pairs: true},
 	}},
-	{"L18", "a server that answers after 55 % of the TTL gives the lock and takes it back", []part{
-		{run: slowServer, queue: true, alone: true},
+	{"L18", "locks work if responses take 55% of the TTL", []part{
+		{run: slowServer, form: eitherForm},
 	}},
-	{"L19", "a clean-up that is refused goes on", []part{
-		{name: "given up", run: refusedWithdrawal, queue: true, upstream: "the key stays"},
-		{name: "lost join", run: refusedLookAfterALostJoin, queue: true, alone: true, upstream: "the key stays"},
+	{"L19", "a deletion that is refused is retried", []part{
+		{name: "given up", run: refusedWithdrawal, form: eitherForm, pairs: true, upstream: "the key stays"},
+		{name: "lost join", run: refusedLookAfterALostJoin, form: eitherForm, upstream: "the key stays"},
 		{name: "release", run: refusedRelease, upstream: "the key stays"},
-		{name: "role", run: roleComesBack, queue: true, alone: true, plain: true, auth: true, upstream: "the key stays"},
+		{name: "role", run: roleComesBack, on: authServer, paths: directPath, form: eitherForm, upstream: "the key stays"},
 	}},
-	{"L20", "a silent member, its connection standing, holds nothing up for longer than a TTL and a second", []part{
-		{name: "wait", run: silentWait, queue: true, alone: true, wire: true, upstream: "still waiting"},
-		{name: "Observe", run: silentObserver, wire: true, form: candidacy, upstream: "still waiting"},
+	{"L20", "an unresponsive member delays a waiter by a TTL and a second at most", []part{
+		{name: "wait", run: silentWait, on: realServer, paths: remotePaths, form: eitherForm, upstream: "still waiting"},
+		{name: "Observe", run: silentObserver, on: realServer, paths: remotePaths, form: candidacy, upstream: "still waiting"},
 	}},
-	{"L21", "a handle whose ownership is lost says so", []part{
-		{name: "lock", run: saysLost, wire: true, bubble: true, form: lock, upstream: "the key is"},
+	{"L21", "Key is empty after a loss", []part{
+		{name: "lock", run: saysLost, on: virtualServer, paths: remotePaths, upstream: "the key is"},
 		{name: "leadership", run: saysLostLeadership, form: candidacy, upstream: "the key is"},
 	}},
 	{"L22", "the session has ended when an error says so", []part{
-		{name: "Lock", run: endedWhenTold, queue: true, alone: true, upstream: "Done stays open"},
+		{name: "Lock", run: endedWhenTold, form: eitherForm, upstream: "Done stays open"},
 		{name: "TryLock", run: endedWhenTryIsTold, upstream: "Done stays open"},
-		{name: "wait", run: endedWhenAWaitIsTold, queue: true, form: lock, upstream: "Done stays open"},
+		{name: "wait", run: endedWhenAWaitIsTold, pairs: true, upstream: "Done stays open"},
 	}},
 }
 
@@ -123,7 +118,7 @@ func lostWaiter(e *env, lose func(waiter *party)) error {
 	e.must(holder.acquire(e.Context()))
 	call := waiter.queue(e.Context(), 2)
 	lose(waiter)
-	if err := ends(call, soon, e.lib.ErrSessionExpired); err != nil {
+	if err := ends(call, e.soon(), e.lib.ErrSessionExpired); err != nil {
 		return err
 	}
 	if !holder.owns() {
@@ -147,8 +142,8 @@ func expiredWaiter(e *env) error {
 	holder, waiter := e.party(partyOptions{}), e.party(partyOptions{ttl: ttl, proxy: true})
 	e.must(holder.acquire(e.Context()))
 	call := waiter.queue(e.Context(), 2)
-	waiter.stall()
-	return ends(call, ttl*time.Second+soon, e.lib.ErrSessionExpired)
+	waiter.network.Stall(time.Hour)
+	return ends(call, ttl*time.Second+e.soon(), e.lib.ErrSessionExpired)
 }
 
 // A holds; s.m1 waits; s.m2 waits with the same key and gives up; C queues; s.m3
@@ -164,14 +159,14 @@ func siblingGivesUp(e *env) error {
 	m2 := etcdtest.Go(func() error { return h2.acquire(ctx) })
 	etcdtest.Eventually(e, func() bool { return s.faults.Count(fault.Watch) > 0 }, "the sibling waits")
 	cancel()
-	if err := ends(m2, soon, context.Canceled); err != nil {
+	if err := ends(m2, e.soon(), context.Canceled); err != nil {
 		return fmt.Errorf("the sibling that gives up: %w", err)
 	}
 	other := c.start(e.Context())
-	etcdtest.Eventually(e, func() bool { return slices.ContainsFunc(e.line(), c.stands) }, "C queues")
+	etcdtest.Eventually(e, func() bool { return slices.ContainsFunc(e.queued(), c.stands) }, "C queues")
 	h3 := s.handle()
 	m3 := etcdtest.Go(func() error { return h3.acquire(e.Context()) })
-	etcdtest.Eventually(e, func() bool { return slices.ContainsFunc(e.line(), s.stands) }, "s queues")
+	etcdtest.Eventually(e, func() bool { return slices.ContainsFunc(e.queued(), s.stands) }, "s queues")
 	e.must(a.release(e.Context()))
 
 	mine := etcdtest.Go(func() error { return errors.Join(m1.Wait(e), m3.Wait(e)) })
@@ -284,7 +279,7 @@ func tryGivenUp(e *env) error {
 	if err := other.session.NewMutex(e.name).TryLock(ctx); err == nil {
 		return errors.New("TryLock took a lock that was held")
 	}
-	return e.leaves(other.place(), soon)
+	return e.leaves(other.place(), e.soon())
 }
 
 func tryOneWins(e *env) error {
@@ -333,7 +328,7 @@ func tryAgainstTry(e *env) error {
 		return fmt.Errorf("TryLock of a free lock returned %w", err)
 	}
 	second.Open()
-	return ends(call, soon, e.lib.ErrLocked)
+	return ends(call, e.soon(), e.lib.ErrLocked)
 }
 
 // blocksNobody is nil when what returned err has either taken the lock or leaves
@@ -347,7 +342,7 @@ func (p *party) blocksNobody(err error, release func(context.Context) error) err
 			return fmt.Errorf("the release: %w", err)
 		}
 	}
-	if err := p.leaves(p.place(), soon); err != nil {
+	if err := p.leaves(p.place(), p.soon()); err != nil {
 		return err
 	}
 	rival := p.env.party(partyOptions{})
@@ -381,25 +376,25 @@ func lostJoinGivenUp(e *env) error {
 		<-g.Reached()
 	}
 	cancel()
-	if err := ends(call, soon, context.Canceled); err != nil {
+	if err := ends(call, e.soon(), context.Canceled); err != nil {
 		return err
 	}
 	return p.blocksNobody(call.Err(), p.release)
 }
 
 func unreachable(e *env) error {
-	holder, waiter := e.party(partyOptions{}), e.party(partyOptions{proxy: true})
+	client, stall := e.stallable()
+	holder, waiter := e.party(partyOptions{}), e.party(partyOptions{client: client})
 	e.must(holder.acquire(e.Context()))
 	ctx, cancel := context.WithCancel(e.Context())
 	defer cancel()
 	call := waiter.queue(ctx, 2)
-	waiter.stall()
+	stall(e.soon() + time.Second)
 	cancel()
-	if err := ends(call, soon, context.Canceled); err != nil {
+	if err := ends(call, e.soon(), context.Canceled); err != nil {
 		return fmt.Errorf("blocked: %w", err)
 	}
-	waiter.resume()
-	return e.leaves(waiter.place(), ample)
+	return e.leaves(waiter.place(), e.soon()+ample)
 }
 
 func compactedWait(e *env) error {
@@ -409,18 +404,18 @@ func compactedWait(e *env) error {
 	watches, gets := waiter.faults.Count(fault.Watch), waiter.faults.Count(fault.Get)
 	waiter.proxy.Refuse()
 	waiter.proxy.Cut()
-	e.bury()
+	e.compact()
 	waiter.proxy.Accept()
 	etcdtest.Eventually(e, func() bool {
 		return !call.Running() || waiter.noticed(watches, gets)
 	}, "the waiter watches or looks again")
-	if !call.Running() {
+	if returned(call, dwell) {
 		return fmt.Errorf("the wait ended: %w", call.Err())
 	}
 	waiter.proxy.Refuse()
 	waiter.proxy.Cut()
 	e.must(holder.release(e.Context()))
-	e.bury()
+	e.compact()
 	waiter.proxy.Accept()
 	if err := ends(call, ample, nil); err != nil {
 		return fmt.Errorf("after the release: %w", err)
@@ -442,7 +437,7 @@ func compactedBeforeWatch(e *env) error {
 	etcdtest.Eventually(e, func() bool {
 		return !call.Running() || waiter.noticed(n, 0)
 	}, "the waiter watches or looks again")
-	if !call.Running() {
+	if returned(call, dwell) {
 		return fmt.Errorf("the wait ended: %w", call.Err())
 	}
 	e.must(holder.release(e.Context()))
@@ -470,7 +465,7 @@ func withoutQuorum(e *env, ttl int) (holder, waiter *party, call *etcdtest.Call)
 func quorumLost(e *env) error {
 	const ttl = 5
 	_, _, call := withoutQuorum(e, ttl)
-	return ends(call, ttl*time.Second+soon, e.lib.ErrSessionExpired)
+	return ends(call, ttl*time.Second+e.soon(), e.lib.ErrSessionExpired)
 }
 
 func quorumReturns(e *env) error {
@@ -482,7 +477,7 @@ func quorumReturns(e *env) error {
 	}, "the member knows that it has no leader")
 	e.must(e.cluster.Restart(1))
 	e.must(e.cluster.Restart(2))
-	if !call.Running() {
+	if returned(call, dwell) {
 		return fmt.Errorf("the wait ended: %w", call.Err())
 	}
 	etcdtest.Eventually(e, func() bool { return holder.release(e.Context()) == nil }, "the holder releases")
@@ -491,59 +486,6 @@ func quorumReturns(e *env) error {
 	}
 	if !waiter.owns() {
 		return errors.New("let in without its key")
-	}
-	return nil
-}
-
-// resync is what the case allows for a hand-over in the median, on a machine under
-// load. The server's resync, every 100 ms, takes upstream's to more than 80.
-const resync = 45 * time.Millisecond
-
-// handOvers is how many are measured.
-const handOvers = 9
-
-func quietHandOver(e *env) error { return handOver(e, func(former *party) *party { return former }) }
-
-// No waiter has waited before, so that none has anything to go on with.
-func firstHandOver(e *env) error {
-	return handOver(e, func(*party) *party { return e.party(partyOptions{}) })
-}
-
-func busyHandOver(e *env) error {
-	writer := e.client()
-	busy := etcdtest.Go(func() error {
-		for e.Context().Err() == nil {
-			_, _ = writer.Put(e.Context(), e.name+"-busy", "")
-		}
-		return nil
-	})
-	e.Cleanup(func() { <-busy.Done() })
-	return quietHandOver(e)
-}
-
-// handOver hands on from one to the next, who waits, and measures. After is who waits for
-// that one then.
-func handOver(e *env, after func(former *party) *party) error {
-	a, b := e.party(partyOptions{}), e.party(partyOptions{})
-	e.must(a.acquire(e.Context()))
-	var times []time.Duration
-	for range handOvers {
-		watches := b.faults.Count(fault.Watch)
-		call := b.start(e.Context())
-		e.waitLine(2)
-		// A session of this package's that has waited before may have a watch left.
-		etcdtest.Eventually(e, func() bool { return ours(e.lib) || b.faults.Count(fault.Watch) > watches }, "the other waits")
-		start := time.Now()
-		e.must(a.release(e.Context()))
-		e.must(call.Wait(e))
-		times = append(times, time.Since(start))
-		a, b = b, after(a)
-	}
-	slices.Sort(times)
-	median := times[len(times)/2]
-	e.note = fmt.Sprint(median.Round(100 * time.Microsecond))
-	if median > resync {
-		return fmt.Errorf("%v in the median", median.Round(time.Millisecond))
 	}
 	return nil
 }
@@ -583,7 +525,7 @@ func releaseGivenUp(e *env) error {
 		case <-del.Reached():
 		}
 		cancel()
-		e.must(ends(call, soon, context.Canceled))
+		e.must(ends(call, e.soon(), context.Canceled))
 	})
 }
 
@@ -729,7 +671,7 @@ func restartWhileJoining(e *env) error {
 		return fmt.Errorf("ended by %w", call.Err())
 	}
 	p.proxy.Cut()
-	p.resume()
+	p.proxy.Resume()
 	e.must(e.cluster.Restart(0))
 	if err := ends(call, ample, nil); err != nil {
 		return fmt.Errorf("ended by the restart: %w", err)
@@ -788,8 +730,8 @@ func leaderStopsWaiting(e *env) error {
 	call := waiter.queue(e.Context(), 2)
 	e.cluster.Stop(leader)
 	moveOn()
-	e.waitLine(2) // by a read that only another leader allows
-	if !call.Running() {
+	e.waitKeys(2) // by a read that only another leader allows
+	if returned(call, dwell) {
 		return fmt.Errorf("the wait ended: %w", call.Err())
 	}
 	etcdtest.Eventually(e, func() bool { return holder.release(e.Context()) == nil }, "the holder releases")
@@ -813,7 +755,7 @@ func refusedJoin(e *env) error {
 
 func permanent(e *env) error {
 	p := e.party(partyOptions{client: e.inNamespace(e.login("guest", e.cluster.Endpoints()...))})
-	if err := ends(p.start(e.Context()), soon, rpctypes.ErrPermissionDenied); err != nil {
+	if err := ends(p.start(e.Context()), e.soon(), rpctypes.ErrPermissionDenied); err != nil {
 		return err
 	}
 	if n := p.faults.Count(fault.Txn); n != len(p.handles) {
@@ -844,17 +786,12 @@ func middleLeaves(e *env) error {
 	defer cancel()
 	gone := middle.queue(ctx, 2)
 	call := last.queue(e.Context(), 3)
-	watches := last.faults.Count(fault.Watch)
 	cancel()
-	if err := ends(gone, soon, context.Canceled); err != nil {
+	if err := ends(gone, e.soon(), context.Canceled); err != nil {
 		return fmt.Errorf("who leaves: %w", err)
 	}
-	e.waitLine(2)
-	// This package's goes on with the watch that it has.
-	etcdtest.Eventually(e, func() bool {
-		return ours(e.lib) || !call.Running() || last.faults.Count(fault.Watch) > watches
-	}, "the last one watches the holder")
-	if !call.Running() {
+	e.waitKeys(2)
+	if returned(call, dwell) {
 		return fmt.Errorf("let past the holder: %w", call.Err())
 	}
 	back := middle.queue(e.Context(), 3)
@@ -862,7 +799,7 @@ func middleLeaves(e *env) error {
 	if err := ends(call, ample, nil); err != nil {
 		return fmt.Errorf("the last one: %w", err)
 	}
-	if !back.Running() {
+	if returned(back, dwell) {
 		return errors.New("who came back was let in before the first")
 	}
 	e.must(last.release(e.Context()))

@@ -29,51 +29,51 @@ import (
 
 var sessionRows = []row{
 	{"S1", "Done closes before any other client can be given what the lease guarded", []part{
-		{name: "cut off", run: cutOff, wire: true, bubble: true, upstream: "told late"},
-		{name: "far away", run: cutOffFarAway, wire: true, bubble: true, upstream: "told late"},
-		{name: "behind etcd's proxy", run: cutOffBehindProxy, wire: true, upstream: "told late"},
+		{name: "cut off", run: cutOff, on: virtualServer, paths: remotePaths, upstream: "told late"},
+		{name: "far away", run: cutOffFarAway, on: virtualServer, paths: remotePaths, upstream: "told late"},
+		{name: "behind etcd's proxy", run: cutOffBehindProxy, on: realServer, paths: remotePaths, upstream: "told late"},
 	}},
 	{"S2", "the deadline runs from the Grant until the first renewal", []part{
-		{run: stallAfterGrant, wire: true, bubble: true, upstream: "Done is open"},
+		{run: stallAfterGrant, on: virtualServer, paths: remotePaths, upstream: "Done is open"},
 	}},
-	{"S3", "Ctx ends with the cause of the end, and before Done closes", []part{
+	{"S3", "Ctx reports why the session ended, and is canceled before Done closes", []part{
 		{name: "lost", run: causeLost, upstream: "the cause is context canceled"},
-		{name: "expired", run: causeExpired, wire: true, bubble: true, upstream: "the cause is context canceled"},
+		{name: "expired", run: causeExpired, on: virtualServer, paths: remotePaths, upstream: "the cause is context canceled"},
 		{name: "closed", run: causeClosed},
 		{name: "orphaned", run: causeOrphaned},
 	}},
-	{"S4", "NewSession is bounded, gives back the lease of a failure, refuses a lease that does not exist", []part{
+	{"S4", "NewSession times out, leaks no lease, and rejects a lease that does not exist", []part{
 		{name: "no such lease", run: noSuchLease, upstream: "returned <nil>"},
-		{name: "no answer", run: noAnswer, wire: true, upstream: "blocked"},
-		{name: "context", run: noAnswerContext, wire: true},
+		{name: "no answer", run: noAnswer, paths: remotePaths, upstream: "blocked"},
+		{name: "context", run: noAnswerContext, paths: remotePaths},
 		{name: "gives back", run: givesBack, upstream: "the lease is left"},
-		{name: "client closed", run: clientClosed},
+		{name: "client closed", run: clientClosed, on: realServer},
 	}},
-	{"S5", "Close twice is nil; it is bounded by the remaining life of the lease", []part{
+	{"S5", "Close is idempotent, and blocks no longer than the lease lives", []part{
 		{name: "twice", run: closeTwice, upstream: "requested lease not found"},
-		{name: "bounded", run: closeBounded, wire: true, upstream: "blocked"},
+		{name: "bounded", run: closeBounded, paths: remotePaths, upstream: "blocked"},
 	}},
 	{"S6", "nothing is left running after Close", []part{
-		{run: nothingLeft, child: true, both: true},
+		{run: nothingLeft, on: realServer, isolate: bothPackages},
 	}},
 	{"S7", "wrapped clients work: namespace, and the server's in-process client", []part{
-		{run: wrappedClients, plain: true},
+		{run: wrappedClients, paths: directPath},
 	}},
 	{"S8", "an orphaned session still locks and elects", []part{
-		{run: orphanLocks, queue: true},
+		{run: orphanLocks, form: eitherForm, pairs: true},
 	}},
-	{"S9", "a session lives where upstream's does", []part{
-		{name: "far away", run: farAway, wire: true, bubble: true},
-		{name: "TTL 1 s behind etcd's proxy", run: behindProxy, wire: true},
-		{name: "many", run: manySessions, wire: true, bubble: true},
+	{"S9", "sessions survive high latency, etcd's proxy and large numbers", []part{
+		{name: "far away", run: farAway, on: virtualServer, paths: remotePaths},
+		{name: "TTL 1 s behind etcd's proxy", run: behindProxy, on: realServer, paths: remotePaths},
+		{name: "many", run: manySessions, on: virtualServer, paths: remotePaths},
 	}},
-	{"S10", "renewals that are refused are repeated at most four times a second", []part{
-		{name: "Unavailable", run: refusing(codes.Unavailable), embedded: true, plain: true},
-		{name: "Internal", run: refusing(codes.Internal), embedded: true, plain: true},
-		{name: "ResourceExhausted", run: refusing(codes.ResourceExhausted), embedded: true, plain: true},
+	{"S10", "refused renewals are retried at most four times a second", []part{
+		{name: "Unavailable", run: refusing(codes.Unavailable), on: customServer, paths: directPath},
+		{name: "Internal", run: refusing(codes.Internal), on: customServer, paths: directPath},
+		{name: "ResourceExhausted", run: refusing(codes.ResourceExhausted), on: customServer, paths: directPath},
 	}},
-	{"S11", "the first look at a context after a pause beyond the deadline says that it has ended", []part{
-		{run: pausedBeyondDeadline, wire: true, upstream: "contexts live after the pause"},
+	{"S11", "after a pause beyond the deadline, the first Ctx.Err reports the end", []part{
+		{run: pausedBeyondDeadline, on: realServer, paths: remotePaths, upstream: "contexts live after the pause"},
 	}},
 	{"S12", "WithLease(-1) is a session that has ended, without an error; Leader and Observe work on it", []part{
 		{run: noPossibleLease},
@@ -145,7 +145,7 @@ func (e *env) cutOff(n int, prepare func() trial) error {
 	}
 	wg.Wait()
 	e.must(trouble)
-	e.note = fmt.Sprintf("%d of %d", late.Load(), n)
+	e.Logf("%d of %d holders were notified late", late.Load(), n)
 	if late.Load() > 0 {
 		return errors.New("told late")
 	}
@@ -279,7 +279,7 @@ func causeLost(e *env) error {
 
 func causeExpired(e *env) error {
 	p := e.party(partyOptions{ttl: 2, proxy: true})
-	p.stall()
+	p.network.Stall(time.Hour)
 	<-p.session.Ctx().Done()
 	return told(p.session, ample, e.lib.ErrSessionExpired)
 }
@@ -287,13 +287,13 @@ func causeExpired(e *env) error {
 func causeClosed(e *env) error {
 	s := e.party(partyOptions{}).session
 	e.must(s.Close())
-	return told(s, soon, context.Canceled)
+	return told(s, e.soon(), context.Canceled)
 }
 
 func causeOrphaned(e *env) error {
 	s := e.party(partyOptions{}).session
 	s.Orphan()
-	if err := told(s, soon, context.Canceled); err != nil {
+	if err := told(s, e.soon(), context.Canceled); err != nil {
 		return err
 	}
 	resp, err := e.plain.TimeToLive(e.Context(), s.Lease())
@@ -311,11 +311,11 @@ func noSuchLease(e *env) error {
 	return nil
 }
 
-// silent is a client of a server that lets it connect and never answers.
+// silent returns a client whose server never responds.
 func (e *env) silent() *clientv3.Client {
-	proxy := e.proxy()
-	proxy.Stall()
-	return e.client(proxy.Endpoint())
+	client, stall := e.stallable()
+	stall(time.Hour)
+	return client
 }
 
 func noAnswer(e *env) error {
@@ -325,7 +325,7 @@ func noAnswer(e *env) error {
 		_, err := e.lib.Open(client, library.SessionOptions{TTL: ttl})
 		return err
 	})
-	if !returned(call, ttl*time.Second+soon) {
+	if !returned(call, ttl*time.Second+e.soon()) {
 		return errors.New("blocked")
 	}
 	if call.Err() == nil {
@@ -342,7 +342,7 @@ func noAnswerContext(e *env) error {
 		_, err := e.lib.Open(client, library.SessionOptions{Ctx: ctx})
 		return err
 	})
-	return ends(call, dwell+soon, context.DeadlineExceeded)
+	return ends(call, dwell+e.soon(), context.DeadlineExceeded)
 }
 
 // The context ends when the lease has been granted.
@@ -388,7 +388,7 @@ func clientClosed(e *env) error {
 		_, err := e.lib.Open(client, library.SessionOptions{})
 		return err
 	})
-	return ends(call, soon, context.Canceled)
+	return ends(call, e.soon(), context.Canceled)
 }
 
 func closeTwice(e *env) error {
@@ -398,14 +398,13 @@ func closeTwice(e *env) error {
 
 func closeBounded(e *env) error {
 	const ttl = 2
-	proxy := e.proxy()
-	client := e.client(proxy.Endpoint())
+	client, stall := e.stallable()
 	lease, err := e.plain.Grant(e.Context(), ttl)
 	e.must(err)
 	s := e.session(client, library.SessionOptions{Lease: lease.ID})
-	proxy.Stall()
+	stall(time.Hour)
 	call := etcdtest.Go(s.Close)
-	if !returned(call, ttl*time.Second+soon) {
+	if !returned(call, ttl*time.Second+e.soon()) {
 		return errors.New("blocked")
 	}
 	return nil
@@ -426,9 +425,9 @@ func nothingLeft(e *env) error {
 	campaign := s.NewElection(e.name + "-e")
 	e.must(campaign.Campaign(ctx, "a"))
 	next(observed, ample)
-	e.waitLine(2)
+	e.waitKeys(2)
 	cancel()
-	e.must(ends(waiting, soon, context.Canceled))
+	e.must(ends(waiting, e.soon(), context.Canceled))
 	e.must(s.Close())
 	e.must(holder.Close())
 	err := goleak.Find(before)
@@ -440,7 +439,7 @@ func nothingLeft(e *env) error {
 
 func wrappedClients(e *env) error {
 	for _, path := range []path{namespaced, inProcess} {
-		if path == inProcess && !e.cluster.Embedded() {
+		if path == inProcess && external() {
 			continue
 		}
 		one := *e
@@ -535,7 +534,7 @@ func behindProxy(e *env) error {
 		ttl = 4
 	}
 	client := e.client(etcdtest.GRPCProxy(e, e.cluster.Endpoint(0)))
-	return lasts(e.session(client, library.SessionOptions{TTL: ttl}), 8*time.Second)
+	return lasts(e.session(client, library.SessionOptions{TTL: ttl}), 5*time.Second)
 }
 
 // manySessions are opened some at a time, as programs do.
@@ -592,7 +591,7 @@ func refusing(code codes.Code) func(*env) error {
 		before, began := renewals.Streams(), time.Now()
 		closes(e.Context().Done(), window)
 		asked := renewals.Streams() - before
-		e.note = fmt.Sprintf("%d in %v", asked, window)
+		e.Logf("%d streams in %v", asked, window)
 		if limit := 4 * n * time.Since(began).Seconds(); float64(asked) > limit {
 			return fmt.Errorf("asked %d times in %v", asked, window)
 		}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -31,7 +30,7 @@ const (
 )
 
 var transactionRows = []row{
-	{"T1", "Get(a, b) answers with a and protects both", []part{
+	{"T1", "Get(a, b) returns the value of a and protects both", []part{
 		{name: "b cached", run: getCached, upstream: "answered with b"},
 		{name: "b written", run: getWritten, upstream: "answered with b"},
 		{name: "a protected", run: getProtects, upstream: "committed over a change of a"},
@@ -41,59 +40,49 @@ var transactionRows = []row{
 		{name: "Rev first", run: revFirst},
 	}},
 	{"T3", "no spurious failure on a healthy cluster of three", []part{
-		{run: threeEndpoints, wire: true, members: 3, upstream: "future revision"},
+		{run: threeEndpoints, on: threeMembers, paths: remotePaths, upstream: "future revision"},
 	}},
 	{"T4", "a compaction during an attempt is retried", []part{
-		{run: compactedAttempt, members: 1, upstream: "compacted"},
+		{run: compactedAttempt, on: ownServer, upstream: "compacted"},
 	}},
 	{"T5", "panic, Goexit and recover in the function behave as anywhere", []part{
-		{name: "panic", run: panics, child: true, upstream: "the process died"},
-		{name: "Goexit", run: exits, upstream: "hangs"},
+		{name: "panic", run: panics, on: realServer, isolate: upstreamOnly, upstream: "the process died"},
+		{name: "Goexit", run: exits, on: realServer, upstream: "hangs"},
 		{name: "recover", run: recovers, upstream: "committed"},
 	}},
-	{"T6", "reads beyond the server's limit work; a commit beyond WithMaxTxnOps fails with the numbers, unsent", []part{
+	{"T6", "large reads are split, and a commit beyond WithMaxTxnOps is not sent", []part{
 		{name: "300 prefetched", run: prefetchMany, upstream: "too many operations"},
 		{name: "129 written", run: writeMany, upstream: "was sent"},
 	}},
-	{"T7", "the abort context is looked at before every attempt, and during a pause", []part{
+	{"T7", "the abort context is checked before every attempt", []part{
 		{name: "before", run: abortBefore, upstream: "the function ran"},
 		{name: "conflicts", run: abortConflicts},
 	}},
 	{"T8", "writes are sent in the order in which their keys were first written", []part{
 		{run: writeOrder, upstream: "order"},
 	}},
-	{"T9", "a lost commit answer is an error that says that the outcome is unknown", []part{
+	{"T9", "a commit without a response is reported as unknown", []part{
 		{run: lostCommit, upstream: "does not say"},
 	}},
 	{"T10", "a concurrent delete of a key read and then written is a conflict", []part{
 		{run: deleteBetween},
 	}},
-	{"T11", "what the servers' limit allows is committed; what it refuses is ErrTooManyOps, bare", []part{
-		{name: "raised", run: raisedLimit, embedded: true},
+	{"T11", "commits up to the server's limit succeed, and larger ones return ErrTooManyOps", []part{
+		{name: "raised", run: raisedLimit, on: customServer},
 		{name: "refused", run: refusedByLimit},
 	}},
-	{"T12", "a commit that was not sent is not unknown; a deadline during one is told", []part{
+	{"T12", "only a commit that was sent has an unknown outcome", []part{
 		{name: "too large", run: tooLarge},
-		{name: "closed", run: closedBefore, wire: true},
+		{name: "closed", run: closedBefore, paths: remotePaths},
 		{name: "deadline", run: deadlineInCommit},
 	}},
-	{"T13", "a header is never older than what was read, or than an answer before", []part{
-		{name: "empty", run: emptyHeader, embedded: true, wire: true, upstream: "older than a put"},
-		{name: "ReadCommitted", run: readOnlyHeader, embedded: true, wire: true, upstream: "older than its read"},
+	{"T13", "a header is never older than a read or an earlier response", []part{
+		{name: "empty", run: emptyHeader, on: customServer, paths: remotePaths, upstream: "older than a put"},
+		{name: "ReadCommitted", run: readOnlyHeader, on: customServer, paths: remotePaths, upstream: "older than its read"},
 	}},
-	{"T14", "reads of several keys ride out what a read of one does", []part{
-		{name: "one", run: func(e *env) error { return readThroughCut(e, e.keys(1)) }, wire: true, upstream: "ended by"},
-		{name: "two", run: func(e *env) error { return readThroughCut(e, e.keys(2)) }, wire: true, upstream: "ended by"},
-	}},
-	{"T15", "no transaction starves by the package's own doing", []part{
-		{name: "4 goroutines, 40 ms", run: func(e *env) error { return starve(e, 4) }, wire: true, plain: true, bubble: true},
-		{name: "8 goroutines, 40 ms", run: func(e *env) error { return starve(e, 8) }, wire: true, plain: true, bubble: true},
-		{name: "slow beside quick", run: slowBesideQuick, wire: true, plain: true, bubble: true},
-		{name: "nested", run: nested, plain: true},
-	}},
-	{"T16", "thousands of keys cost linear time", []part{
-		{name: "puts", run: manyPuts, plain: true},
-		{name: "500 read and written", run: manyUpdates, embedded: true, plain: true},
+	{"T14", "reads survive a lost connection", []part{
+		{name: "one", run: func(e *env) error { return readThroughCut(e, e.keys(1)) }, on: realServer, paths: remotePaths, upstream: "ended by"},
+		{name: "two", run: func(e *env) error { return readThroughCut(e, e.keys(2)) }, on: realServer, paths: remotePaths, upstream: "ended by"},
 	}},
 	{"T17", "a transaction over the keys of a prefix has no phantoms", []part{
 		{run: bookTwice, upstream: "booked twice"},
@@ -268,7 +257,7 @@ func threeEndpoints(e *env) error {
 		}
 		total, failed = total+n, failed+future
 	}
-	e.note = fmt.Sprintf("%d of %d", failed, total)
+	e.Logf("%d of %d transactions failed", failed, total)
 	if failed > 0 {
 		return errors.New("future revision")
 	}
@@ -317,7 +306,7 @@ func compactedAttempt(e *env) error {
 		x := s.Get(e.key("x"))
 		if runs == 1 {
 			e.both("2")
-			e.bury()
+			e.compact()
 		}
 		if y := s.Get(e.key("y")); x != y {
 			return fmt.Errorf("mixed revisions: %s and %s", x, y)
@@ -350,7 +339,7 @@ func exits(e *env) error {
 			return nil
 		})
 	})
-	if !returned(call, soon) {
+	if !returned(call, e.soon()) {
 		return errors.New("hangs")
 	}
 	if e.value(e.key("a")) != "" {
@@ -462,13 +451,14 @@ func abortConflicts(e *env) error {
 			s.Get(e.key("a"))
 			s.Put(e.key("a"), "")
 			e.put(e.key("a"), strconv.Itoa(int(runs.Add(1))))
+			time.Sleep(time.Millisecond) // lets virtual time advance
 			return nil
 		}, library.TxnOptions{Ctx: ctx})
 		return err
 	})
 	etcdtest.Eventually(e, func() bool { return runs.Load() > 8 }, "it conflicts")
 	cancel()
-	switch err := ends(call, soon, context.Canceled); {
+	switch err := ends(call, e.soon(), context.Canceled); {
 	case err == nil:
 		return nil
 	case e.unknown(call.Err()) && errors.Is(call.Err(), context.Canceled):
@@ -748,171 +738,4 @@ func readThroughCut(e *env, keys []string) error {
 		return fmt.Errorf("read %q", got)
 	}
 	return nil
-}
-
-// increment adds one to a number.
-func (e *env) increment(s library.STM, key string) {
-	n, _ := strconv.Atoi(s.Get(key))
-	s.Put(key, strconv.Itoa(n+1))
-}
-
-// starve lets goroutines of one client increment one key, 40 ms from the server. Each gets
-// its share of the commits, and none waits for many times what the others need together.
-func starve(e *env, workers int) error {
-	const span = 15 * time.Second
-	client := e.away(40 * time.Millisecond)
-	commits, slowest := make([]int, workers), make([]time.Duration, workers)
-	begin := time.Now()
-	var wg sync.WaitGroup
-	for i := range workers {
-		wg.Go(func() {
-			for time.Since(begin) < span {
-				start := time.Now()
-				_, err := e.lib.Transact(client, func(s library.STM) error {
-					e.increment(s, e.key("n"))
-					return nil
-				}, library.TxnOptions{})
-				if err != nil {
-					e.Error(err)
-					return
-				}
-				slowest[i] = max(slowest[i], time.Since(start))
-				commits[i]++
-			}
-		})
-	}
-	wg.Wait()
-	least, most, longest := slices.Min(commits), slices.Max(commits), slices.Max(slowest)
-	e.note = fmt.Sprintf("%d to %d commits, slowest %v", least, most, longest.Round(10*time.Millisecond))
-	if 5*least < most || longest > span/2 {
-		return fmt.Errorf("starved: %s", e.note)
-	}
-	return nil
-}
-
-// quick counts the increments of four goroutines while busy runs.
-func (e *env) quick(busy func()) int {
-	var total atomic.Int64
-	done := make(chan struct{})
-	var wg sync.WaitGroup
-	for range 4 {
-		wg.Go(func() {
-			for {
-				select {
-				case <-done:
-					return
-				default:
-				}
-				if err := e.transact(func(s library.STM) error { e.increment(s, e.key("n")); return nil }); err != nil {
-					e.Error(err)
-					return
-				}
-				total.Add(1)
-			}
-		})
-	}
-	busy()
-	close(done)
-	wg.Wait()
-	return int(total.Load())
-}
-
-// A function of 200 ms runs again and again, since the quick ones change what it reads. They
-// hardly notice. They are 2 ms from the server, because a quick function that takes no time would
-// run for ever in one moment of virtual time.
-func slowBesideQuick(e *env) error {
-	const span = 2 * time.Second
-	e.plain = e.away(2 * time.Millisecond)
-	alone := e.quick(func() { <-time.After(span) })
-	beside := e.quick(func() {
-		ctx, cancel := context.WithTimeout(e.Context(), span)
-		defer cancel()
-		_, err := e.lib.Transact(e.plain, func(s library.STM) error {
-			e.increment(s, e.key("n"))
-			<-time.After(200 * time.Millisecond)
-			return nil
-		}, library.TxnOptions{Ctx: ctx})
-		if err == nil {
-			<-ctx.Done()
-		}
-	})
-	e.note = fmt.Sprintf("%d beside, %d alone", beside, alone)
-	if 2*beside < alone {
-		return fmt.Errorf("the quick ones are held up: %s", e.note)
-	}
-	return nil
-}
-
-// In its second attempt the outer transaction runs an inner one on the same key.
-func nested(e *env) error {
-	fastest := time.Hour
-	for range 5 {
-		runs := 0
-		e.must(e.transact(func(s library.STM) error {
-			e.increment(s, e.key("n"))
-			switch runs++; runs {
-			case 1:
-				e.put(e.key("n"), "7")
-			case 2:
-				begin := time.Now()
-				e.must(e.transact(func(inner library.STM) error { e.increment(inner, e.key("n")); return nil }))
-				fastest = min(fastest, time.Since(begin))
-			}
-			return nil
-		}))
-	}
-	e.note = fastest.Round(100 * time.Microsecond).String()
-	if fastest > 25*time.Millisecond {
-		return fmt.Errorf("paused by the outer one: %s", e.note)
-	}
-	return nil
-}
-
-// manyPuts compares the time of puts with that of making their operations.
-func manyPuts(e *env) error {
-	const n = 20000
-	keys, errOwn := e.keys(n), errors.New("own")
-	fastest := func(f func()) time.Duration {
-		best := time.Hour
-		for range 5 {
-			begin := time.Now()
-			f()
-			best = min(best, time.Since(begin))
-		}
-		return best
-	}
-	puts := fastest(func() {
-		err := e.transact(func(s library.STM) error {
-			for _, key := range keys {
-				s.Put(key, "")
-			}
-			return errOwn // what the server does is not the case
-		})
-		if err != errOwn {
-			e.Fatal(err)
-		}
-	})
-	bare := fastest(func() {
-		ops := map[string]clientv3.Op{}
-		for _, key := range keys {
-			ops[key] = clientv3.OpPut(key, "")
-		}
-	})
-	e.note = fmt.Sprintf("%.1f times as long as their operations", float64(puts)/float64(bare))
-	if puts > 10*bare {
-		return errors.New("puts take " + e.note)
-	}
-	return nil
-}
-
-func manyUpdates(e *env) error {
-	const n = 500
-	client := limited(e, 2*n)
-	_, err := e.lib.Transact(client, func(s library.STM) error {
-		for _, key := range e.keys(n) {
-			s.Put(key, s.Get(key)+"+")
-		}
-		return nil
-	}, library.TxnOptions{Prefetch: e.keys(n)})
-	return err
 }

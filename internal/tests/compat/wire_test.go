@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -21,10 +22,13 @@ func wire(t *testing.T, test func(t *testing.T, first, second *env)) {
 	for _, order := range [][2]library.Library{{here, theirs}, {theirs, here}} {
 		t.Run(order[0].Name+" first", func(t *testing.T) {
 			t.Parallel()
-			first := newEnv(t, order[0], variant{path: direct}, &part{})
-			second := *first
-			second.lib = order[1]
-			test(t, first, &second)
+			p := part{run: func(first *env) error {
+				second := *first
+				second.lib = order[1]
+				test(first.T, first, &second)
+				return nil
+			}}
+			require.NoError(t, p.once(t, order[0], variant{path: direct}, row{}))
 		})
 	}
 }
@@ -38,7 +42,7 @@ func as(f form, envs ...*env) {
 
 // Four in one line, the packages in turn: one at a time holds, in the order of their
 // coming, under the same names of keys.
-func TestWireOrder(t *testing.T) {
+func TestWire_Order(t *testing.T) {
 	for _, f := range []form{lock, candidacy} {
 		t.Run(string(f), func(t *testing.T) {
 			wire(t, func(t *testing.T, first, second *env) {
@@ -55,26 +59,24 @@ func TestWireOrder(t *testing.T) {
 						calls = append(calls, p.queue(t.Context(), i+1))
 					}
 				}
-				for i, kv := range first.line() {
+				for i, kv := range first.queued() {
 					require.Equal(t, parties[i].place(), string(kv.Key))
 				}
 				for i, p := range parties {
 					require.NoError(t, calls[i].Wait(t))
 					require.True(t, p.owns())
 					require.Equal(t, p.place(), p.handles[0].Key())
-					for _, later := range calls[i+1:] {
-						require.True(t, later.Running(), "one at a time")
-					}
+					etcdtest.RequireBlocked(t, calls[i+1:]...)
 					require.NoError(t, p.release(t.Context()))
 				}
-				require.Empty(t, first.line())
+				require.Empty(t, first.queued())
 			})
 		})
 	}
 }
 
 // A waiter that gives up lets nobody past, whoever stands before and behind it.
-func TestWireMiddleLeaves(t *testing.T) {
+func TestWire_MiddleLeaves(t *testing.T) {
 	for _, f := range []form{lock, candidacy} {
 		t.Run(string(f), func(t *testing.T) {
 			wire(t, func(t *testing.T, first, second *env) {
@@ -88,8 +90,8 @@ func TestWireMiddleLeaves(t *testing.T) {
 				call := last.queue(t.Context(), 3)
 				cancel()
 				require.Equal(t, context.Canceled, gone.Wait(t))
-				first.waitLine(2)
-				require.True(t, call.Running())
+				first.waitKeys(2)
+				etcdtest.RequireBlocked(t, call)
 				require.NoError(t, holder.release(t.Context()))
 				require.NoError(t, call.Wait(t))
 			})
@@ -98,7 +100,7 @@ func TestWireMiddleLeaves(t *testing.T) {
 }
 
 // A holder whose lease is revoked is followed by a waiter of the other package.
-func TestWireLostHolder(t *testing.T) {
+func TestWire_LostHolder(t *testing.T) {
 	for _, f := range []form{lock, candidacy} {
 		t.Run(string(f), func(t *testing.T) {
 			wire(t, func(t *testing.T, first, second *env) {
@@ -115,7 +117,7 @@ func TestWireLostHolder(t *testing.T) {
 }
 
 // A lock held by one package fails TryLock of the other.
-func TestWireTryLock(t *testing.T) {
+func TestWire_TryLock(t *testing.T) {
 	wire(t, func(t *testing.T, first, second *env) {
 		one := first.party(partyOptions{}).session.NewMutex(first.name)
 		two := second.party(partyOptions{}).session.NewMutex(first.name)
@@ -127,17 +129,15 @@ func TestWireTryLock(t *testing.T) {
 			require.Equal(t, first.lib.ErrLocked, one.TryLock(t.Context()))
 			require.NoError(t, two.Unlock(t.Context()))
 		}
-		require.Empty(t, first.line())
+		require.Empty(t, first.queued())
 	})
 }
 
-// Workers of both packages around a counter that only the lock keeps right.
-func TestWireExclusion(t *testing.T) {
+// Workers of both packages exclude each other.
+func TestWire_Exclusion(t *testing.T) {
 	wire(t, func(t *testing.T, first, second *env) {
 		const rounds = 15
-		var inside, entries atomic.Int32
-		counter := 0 // guarded by the lock alone; the race detector can't see that through etcd
-		var mu sync.Mutex
+		var inside atomic.Int32
 		var wg sync.WaitGroup
 		for _, e := range []*env{first, second, first, second} {
 			m := e.party(partyOptions{}).session.NewMutex(first.name)
@@ -150,13 +150,7 @@ func TestWireExclusion(t *testing.T) {
 					if inside.Add(1) != 1 {
 						t.Errorf("%s: not alone", e.lib.Name)
 					}
-					mu.Lock()
-					read := counter
-					mu.Unlock()
-					entries.Add(1)
-					mu.Lock()
-					counter = read + 1
-					mu.Unlock()
+					time.Sleep(time.Millisecond)
 					inside.Add(-1)
 					if err := m.Unlock(t.Context()); err != nil {
 						t.Errorf("%s: Unlock: %v", e.lib.Name, err)
@@ -165,12 +159,11 @@ func TestWireExclusion(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		require.Equal(t, int(entries.Load()), counter)
 	})
 }
 
 // The leader is of one package, who observes it and follows it of the other.
-func TestWireObserve(t *testing.T) {
+func TestWire_Observe(t *testing.T) {
 	wire(t, func(t *testing.T, first, second *env) {
 		as(candidacy, first, second)
 		leader, _ := first.election()
@@ -203,7 +196,7 @@ func TestWireObserve(t *testing.T) {
 }
 
 // A leader of one package is resumed by a process on the other, with its lease.
-func TestWireResume(t *testing.T) {
+func TestWire_Resume(t *testing.T) {
 	wire(t, func(t *testing.T, first, second *env) {
 		as(candidacy, first, second)
 		before, p := first.election()

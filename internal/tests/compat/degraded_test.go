@@ -121,7 +121,7 @@ func refusedLookAfterALostJoin(e *env) error {
 		join := p.faults.HoldAnswer(fault.Txn, 1)
 		call := p.start(ctx)
 		<-join.Reached()
-		e.waitLine(2)
+		e.waitKeys(2)
 		p.faults.Refuse(fault.Txn, 1, code, "no, for a moment")
 		p.faults.Refuse(fault.Get, 1, code, "no, for a moment")
 		p.faults.Refuse(fault.Delete, 1, code, "no, for a moment")
@@ -202,9 +202,8 @@ func (l *twoLinks) silence(e *env) {
 // silentTTL is that of those who are on a link that falls silent.
 const silentTTL = 8
 
-// heard is how long a change may be held up by a silent member: a TTL and a second. What a
-// busy machine adds is not the member's doing.
-const heard = silentTTL*time.Second + soon + 2*time.Second
+// heard is how long an unresponsive member may delay an event: a TTL and a second.
+func (e *env) heard() time.Duration { return silentTTL*time.Second + e.soon() }
 
 func silentWait(e *env) error {
 	links := e.twoLinks()
@@ -213,7 +212,7 @@ func silentWait(e *env) error {
 	call := waiter.queue(e.Context(), 2)
 	links.silence(e)
 	e.must(holder.release(e.Context()))
-	return ends(call, heard, nil)
+	return ends(call, e.heard(), nil)
 }
 
 func silentObserver(e *env) error {
@@ -224,7 +223,7 @@ func silentObserver(e *env) error {
 	leaders := s.NewElection(e.name).Observe(e.Context())
 	first := <-leaders
 	call := next.start(e.Context())
-	e.waitLine(2)
+	e.waitKeys(2)
 	fresh := etcdtest.Go(func() error {
 		for resp := range leaders {
 			if string(resp.Kvs[0].Key) != string(first.Kvs[0].Key) {
@@ -236,14 +235,14 @@ func silentObserver(e *env) error {
 	links.silence(e)
 	e.must(leader.release(e.Context()))
 	e.must(call.Wait(e))
-	return ends(fresh, heard, nil)
+	return ends(fresh, e.heard(), nil)
 }
 
 // lost says what a handle says of itself after its session has ended by the loss.
 func saysLost(e *env) error {
 	for how, lose := range map[string]func(p *party){
 		"revoked": (*party).revoke,
-		"expired": func(p *party) { p.stall() },
+		"expired": func(p *party) { p.network.Stall(time.Hour) },
 	} {
 		p := e.party(partyOptions{ttl: 2, proxy: true})
 		e.must(p.acquire(e.Context()))
@@ -256,8 +255,7 @@ func saysLost(e *env) error {
 				return fmt.Errorf("%s: the key is %q", how, key)
 			}
 		}
-		p.resume()
-		e.waitLine(0)
+		e.waitKeys(0)
 	}
 	return nil
 }
