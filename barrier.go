@@ -185,12 +185,21 @@ func (d *DoubleBarrier) Enter(ctx context.Context) error {
 
 // untilInside waits until the participant with the ticket is inside. It returns the last ticket of the round.
 func (d *DoubleBarrier) untilInside(ctx context.Context, mine ticket) (last int64, err error) {
+	if d.large() && d.cameEarly(ctx, mine) {
+		return d.untilOpened(ctx, mine)
+	}
 	for {
 		var conditions []v3.Cmp
 		err = d.read(ctx, func(stm STM) (err error) {
 			last, conditions, err = d.position(stm, mine)
 			return err
 		})
+		if err == errOccupied {
+			if err := d.untilDeparted(ctx, last, mine); err != nil {
+				return 0, err
+			}
+			continue
+		}
 		if err != nil || last >= mine.rev {
 			return last, err
 		}
@@ -203,6 +212,28 @@ func (d *DoubleBarrier) untilInside(ctx context.Context, mine ticket) (last int6
 		}
 	}
 }
+
+// large reports whether it would be too expensive for every participant to read and watch all
+// tickets. In a small barrier that saves round trips.
+func (d *DoubleBarrier) large() bool { return d.n > 16 }
+
+// cameEarly reports whether the ticket is known to be before the n-th, without reading the others.
+// After an error, such as a compacted revision, [DoubleBarrier.position] finds out.
+func (d *DoubleBarrier) cameEarly(ctx context.Context, mine ticket) bool {
+	resp, err := d.readTickets(ctx, v3.WithRev(mine.rev), v3.WithCountOnly())
+	return err == nil && resp.Count < int64(d.n)
+}
+
+func (d *DoubleBarrier) readTickets(ctx context.Context, opts ...v3.OpOption) (*v3.GetResponse, error) {
+	l := d.queue.lease()
+	opts = append(opts, v3.WithPrefix(), v3.WithKeysOnly())
+	return request(ctx, l, func(ctx context.Context) (*v3.GetResponse, error) {
+		return l.state.conn.KV().Get(ctx, d.queue.prefix, opts...)
+	})
+}
+
+// errOccupied is how position asks its caller to wait for the end of the round in a large barrier.
+var errOccupied = errors.New("concurrency: the barrier is occupied")
 
 // position returns the last ticket of the latest round. If this participant has to begin the next round,
 // because it is the n-th and the barrier is empty, position also returns the conditions under which it may: no
@@ -225,6 +256,8 @@ func (d *DoubleBarrier) position(stm STM, mine ticket) (last int64, conditions [
 			conditions = append(conditions, t.exists())
 		}
 		return last, conditions, nil
+	case d.large() && tickets[0].rev <= last:
+		return last, nil, errOccupied
 	}
 	stm.Retry()
 	return 0, nil, nil
@@ -245,7 +278,7 @@ func (d *DoubleBarrier) open(ctx context.Context, mine ticket, conditions []v3.C
 // ticket, so that a new participant does not wake up all others.
 func (d *DoubleBarrier) untilOpened(ctx context.Context, mine ticket) (last int64, err error) {
 	err = d.read(ctx, func(stm STM) error {
-		if kv := stm.Entry(mine.key); kv == nil || kv.CreateRevision != mine.rev {
+		if !ticketExists(stm, mine) {
 			return ErrSessionExpired
 		}
 		if last = lastTicket(stm.Entry(d.ready())); last < mine.rev {
@@ -291,6 +324,11 @@ func (d *DoubleBarrier) Leave(ctx context.Context) error {
 // untilEmpty waits until the barrier is empty, and deletes the key of the round. A lock with the name of the
 // barrier would otherwise wait for this key forever.
 func (d *DoubleBarrier) untilEmpty(ctx context.Context, r *round) error {
+	if d.large() {
+		if err := d.untilDeparted(ctx, r.last, ticket{}); err != nil {
+			return err
+		}
+	}
 	var ready int64
 	err := d.read(ctx, func(stm STM) error {
 		tickets, last := d.tickets(stm)
@@ -307,6 +345,59 @@ func (d *DoubleBarrier) untilEmpty(ctx context.Context, r *round) error {
 		_, err = d.writeIf(ctx, []v3.Cmp{v3.Compare(v3.ModRevision(d.ready()), "=", ready)}, v3.OpDelete(d.ready()))
 	}
 	return err
+}
+
+// untilDeparted waits until all tickets up to the revision last are gone. It returns
+// [ErrSessionExpired] if mine, unless it is the zero ticket, is gone before.
+//
+// It waits for one ticket at a time, alternating between the first and the last key. That takes two
+// steps if the participants leave in the order of their keys or in reverse, and about ln(n) steps if
+// they leave at random.
+func (d *DoubleBarrier) untilDeparted(ctx context.Context, last int64, mine ticket) error {
+	for fromEnd := false; ; fromEnd = !fromEnd {
+		other, err := d.someoneInside(ctx, last, fromEnd)
+		if err != nil || other == (ticket{}) {
+			return err
+		}
+		err = d.read(ctx, func(stm STM) error {
+			if mine != (ticket{}) && !ticketExists(stm, mine) {
+				return ErrSessionExpired
+			}
+			if ticketExists(stm, other) {
+				stm.Retry()
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// someoneInside returns the first or last ticket up to the revision last, or the zero ticket.
+func (d *DoubleBarrier) someoneInside(ctx context.Context, last int64, fromEnd bool) (ticket, error) {
+	order := v3.SortDescend
+	if !fromEnd {
+		// A filter or a sort order makes the server load all tickets, so try without them.
+		if t, err := d.firstTicket(ctx); err != nil || t.rev <= last {
+			return t, err
+		}
+		order = v3.SortAscend
+	}
+	return d.firstTicket(ctx, v3.WithMaxCreateRev(last), v3.WithSort(v3.SortByKey, order))
+}
+
+func (d *DoubleBarrier) firstTicket(ctx context.Context, opts ...v3.OpOption) (ticket, error) {
+	resp, err := d.readTickets(ctx, append(opts, v3.WithLimit(1))...)
+	if err != nil || len(resp.Kvs) == 0 {
+		return ticket{}, err
+	}
+	return ticketOf(resp.Kvs[0]), nil
+}
+
+func ticketExists(stm STM, t ticket) bool {
+	kv := stm.Entry(t.key)
+	return kv != nil && kv.CreateRevision == t.rev
 }
 
 // takenForDead finds out whether the session of a participant whose key is gone has expired.
