@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -26,7 +27,7 @@ type Barrier struct {
 	key    string
 }
 
-// NewBarrier returns the barrier with the given name. It makes no call. It panics if client is nil.
+// NewBarrier returns the barrier with the given name. It sends no request. It panics if client is nil.
 func NewBarrier(client *v3.Client, name string) *Barrier {
 	if client == nil {
 		panic("concurrency: nil client")
@@ -37,7 +38,7 @@ func NewBarrier(client *v3.Client, name string) *Barrier {
 // Hold closes the barrier until it is released. If the barrier is closed already, for example by
 // [Barrier.HoldWith], it stays closed, and only this Hold counts from now on.
 //
-// Hold makes one call, which is not repeated, and returns the error of ctx or etcd. If the error wraps
+// Hold sends one request, which is not retried, and returns the error of ctx or etcd. If the error wraps
 // [ErrCommitUnknown], the barrier may be closed; Hold may be called again.
 func (b *Barrier) Hold(ctx context.Context) error { return b.hold(ctx) }
 
@@ -57,12 +58,12 @@ func (b *Barrier) hold(ctx context.Context, opts ...v3.OpOption) error {
 }
 
 // Release opens the barrier, also if another client has closed it. It returns nil if the barrier is open
-// already. It makes one call and fails as [Barrier.Hold] does.
+// already. It sends one request and fails as [Barrier.Hold] does.
 func (b *Barrier) Release(ctx context.Context) error {
 	return b.write(ctx, func(stm STM) { stm.Del(b.key) })
 }
 
-// write is not repeated, because it could undo what others have done in the meantime.
+// write is not retried, because it could undo what others have done in the meantime.
 func (b *Barrier) write(ctx context.Context, apply func(STM)) error {
 	b.mustInit(ctx)
 	_, err := NewSTM(b.client, func(stm STM) error { apply(stm); return nil }, WithAbortContext(ctx))
@@ -70,7 +71,7 @@ func (b *Barrier) write(ctx context.Context, apply func(STM)) error {
 }
 
 // Wait returns nil when the barrier is open. It retries after transient errors, and returns the error of ctx,
-// permanent errors of etcd, and [context.Canceled] if the client is closed. It makes one call, and starts a
+// permanent errors of etcd, and [context.Canceled] if the client is closed. It sends one request, and starts a
 // watch if it has to wait. If the member that serves the watch stops responding, Wait may return up to a
 // minute late.
 func (b *Barrier) Wait(ctx context.Context) error {
@@ -86,7 +87,7 @@ func (b *Barrier) Wait(ctx context.Context) error {
 func (b *Barrier) mustInit(ctx context.Context) {
 	checkContext(ctx)
 	if b.client == nil {
-		panic("concurrency: a Barrier that NewBarrier did not return")
+		panic("concurrency: use of uninitialized Barrier; create it with NewBarrier")
 	}
 }
 
@@ -127,14 +128,14 @@ type round struct {
 	deletions atomic.Int64 // calls that may have deleted the ticket
 }
 
-// NewDoubleBarrier returns a handle of the double barrier with the given name for n participants. It makes no
-// call. It panics if s is nil or n is less than one.
+// NewDoubleBarrier returns a handle of the double barrier with the given name for n participants. It sends no
+// request. It panics if s is nil or n is less than one.
 //
 // With 128 participants or more, a round may begin with a participant that gives up or dies at the same
 // moment, because the servers limit what a transaction compares (--max-txn-ops).
 func NewDoubleBarrier(s *Session, name string, n int) *DoubleBarrier {
 	if n < 1 {
-		panic("concurrency: a double barrier for less than one participant")
+		panic(fmt.Sprintf("concurrency: NewDoubleBarrier: n must be positive, got %d", n))
 	}
 	return &DoubleBarrier{queue: newQueue(s, name+"/waiters"), prefix: name + "/", n: n}
 }
@@ -143,8 +144,9 @@ func NewDoubleBarrier(s *Session, name string, n int) *DoubleBarrier {
 // from its last Enter until Leave has returned nil or [ErrSessionExpired]. Otherwise it fails as [Mutex.Lock]
 // does, and the participant does not count any more.
 //
-// It costs the last participant three calls, and the others four calls and two watches, or more if others
-// write to the store at the same time or the previous round has not ended.
+// It costs the last participant three requests, and the others four requests and two watches, or more if others
+// write to the store at the same time or the previous round has not ended. If n is above 16, the last
+// participant needs one more.
 func (d *DoubleBarrier) Enter(ctx context.Context) error {
 	checkContext(ctx)
 	if err := d.queue.checkLease(); err != nil {
@@ -292,10 +294,12 @@ func (d *DoubleBarrier) untilOpened(ctx context.Context, mine ticket) (last int6
 // Leave waits until all participants inside have left or died. It returns nil at once if this handle is not
 // inside.
 //
-// If ctx ends, Leave returns its error, but the participant has left, and the others don't wait for it. Leave
+// If ctx is done, Leave returns its error, but the participant has left, and the others don't wait for it. Leave
 // may be called again to continue the wait. It returns [ErrSessionExpired] if the participant's key was gone,
-// because the others then assume that it has died. It also returns permanent errors of etcd. It costs three calls,
-// and one more for each participant that leaves later.
+// because the others then assume that it has died. It also returns permanent errors of etcd.
+//
+// It costs three requests, and a watch and at most one request for each participant that leaves later. If n is
+// above 16, the cost grows only with the logarithm of n.
 func (d *DoubleBarrier) Leave(ctx context.Context) error {
 	checkContext(ctx)
 	d.queue.lease()
@@ -478,7 +482,7 @@ func (d *DoubleBarrier) read(ctx context.Context, apply func(STM) error, opts ..
 	return err
 }
 
-// writeIf carries out an operation if the comparisons are true. It sends the call again until it is answered,
+// writeIf applies an operation if the comparisons are true. It retries until it gets a response,
 // so the operation must make one of the comparisons false.
 func (d *DoubleBarrier) writeIf(ctx context.Context, cmps []v3.Cmp, op v3.Op) (written bool, err error) {
 	l := d.queue.lease()

@@ -3,6 +3,8 @@ package concurrency_test
 import (
 	"context"
 	"fmt"
+	"math"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -22,8 +24,8 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
-// yard is a double barrier in virtual time, and its participants.
-type yard struct {
+// barrierFixture is a double barrier in virtual time, and its participants.
+type barrierFixture struct {
 	t    *testing.T
 	b    *virtual.Bubble
 	name string
@@ -39,7 +41,7 @@ type participant struct {
 	net     *virtual.Network
 }
 
-func (y *yard) participant() participant {
+func (y *barrierFixture) participant() participant {
 	y.t.Helper()
 	c, net := y.b.Client(fmt.Sprint("client ", prefixes.Add(1)))
 	f := counted(y.t, c)
@@ -47,7 +49,7 @@ func (y *yard) participant() participant {
 	return participant{concurrency.NewDoubleBarrier(s, y.name, y.n), s, c, f, net}
 }
 
-func (y *yard) participants(n int) (all []participant) {
+func (y *barrierFixture) participants(n int) (all []participant) {
 	for range n {
 		all = append(all, y.participant())
 	}
@@ -65,29 +67,29 @@ func (p participant) leave(ctx context.Context) *etcdtest.Call {
 }
 
 // waitKeys waits until the barrier has n keys.
-func (y *yard) waitKeys(c *clientv3.Client, n int) {
+func (y *barrierFixture) waitKeys(c *clientv3.Client, n int) {
 	y.t.Helper()
 	etcdtest.WaitKeys(y.t, c, y.name+"/waiters/", n)
 }
 
 // nothingLeft takes a lock with the name of the barrier, which would wait for any key below that name.
-func (y *yard) nothingLeft(c *clientv3.Client) {
+func (y *barrierFixture) nothingLeft(c *clientv3.Client) {
 	y.t.Helper()
 	require.NoError(y.t, concurrency.NewMutex(session(y.t, c), y.name).TryLock(y.t.Context()))
 	require.Len(y.t, etcdtest.Keys(y.t, c, y.name+"/"), 1)
 }
 
-// inYard runs tests of a double barrier for n, one after the other, in one piece of virtual time.
-func inYard(t *testing.T, n int, tests ...func(y *yard)) {
+// withBarrier runs tests of a double barrier for n, one after the other, in one piece of virtual time.
+func withBarrier(t *testing.T, n int, tests ...func(y *barrierFixture)) {
 	t.Helper()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		for i, test := range tests {
-			test(&yard{b.T(), b, fmt.Sprint("yard ", i), n})
+			test(&barrierFixture{b.T(), b, fmt.Sprint("barrier ", i), n})
 		}
 	})
 }
 
-func (y *yard) blocked(calls ...*etcdtest.Call) {
+func (y *barrierFixture) blocked(calls ...*etcdtest.Call) {
 	y.t.Helper()
 	// Everything that can happen has happened by then, and the watches have not been probed, which costs reads.
 	<-time.After(100 * time.Millisecond)
@@ -97,7 +99,7 @@ func (y *yard) blocked(calls ...*etcdtest.Call) {
 	}
 }
 
-func (y *yard) returned(calls ...*etcdtest.Call) {
+func (y *barrierFixture) returned(calls ...*etcdtest.Call) {
 	y.t.Helper()
 	for _, call := range calls {
 		require.NoError(y.t, call.Wait(y.t))
@@ -105,16 +107,16 @@ func (y *yard) returned(calls ...*etcdtest.Call) {
 }
 
 func TestDoubleBarrier(t *testing.T) {
-	inYard(t, 3,
-		(*yard).togetherAgainAndAgain,
-		(*yard).moreThanN,
-		(*yard).slowToBeginTheNextRound,
-		(*yard).quickAndSlow,
+	withBarrier(t, 3,
+		(*barrierFixture).togetherAgainAndAgain,
+		(*barrierFixture).moreThanN,
+		(*barrierFixture).slowToBeginTheNextRound,
+		(*barrierFixture).quickAndSlow,
 	)
 }
 
 // togetherAgainAndAgain has all go in together and out together, again and again, at a price.
-func (y *yard) togetherAgainAndAgain() {
+func (y *barrierFixture) togetherAgainAndAgain() {
 	all := y.participants(3)
 	ctx := y.t.Context()
 	for round := range 3 {
@@ -142,7 +144,7 @@ func (y *yard) togetherAgainAndAgain() {
 }
 
 // moreThanN shows that the first n come in, and the others wait for the next round.
-func (y *yard) moreThanN() {
+func (y *barrierFixture) moreThanN() {
 	all := y.participants(6)
 	ctx := y.t.Context()
 	var calls []*etcdtest.Call
@@ -162,7 +164,7 @@ func (y *yard) moreThanN() {
 }
 
 // slowToBeginTheNextRound shows that the n-th begins the next round, however slow he is.
-func (y *yard) slowToBeginTheNextRound() {
+func (y *barrierFixture) slowToBeginTheNextRound() {
 	all := y.participants(7)
 	ctx, cancel := context.WithCancel(y.t.Context())
 	defer cancel()
@@ -186,7 +188,7 @@ func (y *yard) slowToBeginTheNextRound() {
 }
 
 // quickAndSlow shows that a quick one that is back before a slow one has looked does not hold him.
-func (y *yard) quickAndSlow() {
+func (y *barrierFixture) quickAndSlow() {
 	all := y.participants(3)
 	ctx := y.t.Context()
 	y.returned(all[0].enter(ctx), all[1].enter(ctx), all[2].enter(ctx))
@@ -203,20 +205,20 @@ func (y *yard) quickAndSlow() {
 }
 
 func TestDoubleBarrierAndTheDead(t *testing.T) {
-	inYard(t, 2,
-		(*yard).deadBeforeAllAreIn,
-		(*yard).deadInside,
-		(*yard).deadInsideAskedAgain,
-		(*yard).notDead,
-		(*yard).allDeadInside,
-		(*yard).deadBeforeItOpensTheBarrier,
-		(*yard).goneBeforeItOpensTheBarrier,
-		(*yard).deadByItsKey,
+	withBarrier(t, 2,
+		(*barrierFixture).deadBeforeAllAreIn,
+		(*barrierFixture).deadInside,
+		(*barrierFixture).deadInsideAskedAgain,
+		(*barrierFixture).notDead,
+		(*barrierFixture).allDeadInside,
+		(*barrierFixture).deadBeforeItOpensTheBarrier,
+		(*barrierFixture).goneBeforeItOpensTheBarrier,
+		(*barrierFixture).deadByItsKey,
 	)
 }
 
 // deadBeforeAllAreIn shows that a participant that dies before the round begins does not count.
-func (y *yard) deadBeforeAllAreIn() {
+func (y *barrierFixture) deadBeforeAllAreIn() {
 	all := y.participants(3)
 	ctx := y.t.Context()
 	dead := all[0].enter(ctx)
@@ -233,7 +235,7 @@ func (y *yard) deadBeforeAllAreIn() {
 }
 
 // deadInside shows that the others don't wait for a participant that dies inside.
-func (y *yard) deadInside() {
+func (y *barrierFixture) deadInside() {
 	all := y.participants(2)
 	ctx := y.t.Context()
 	y.returned(all[0].enter(ctx), all[1].enter(ctx))
@@ -248,7 +250,7 @@ func (y *yard) deadInside() {
 }
 
 // deadInsideAskedAgain shows that a participant that died inside learns it from a later Leave.
-func (y *yard) deadInsideAskedAgain() {
+func (y *barrierFixture) deadInsideAskedAgain() {
 	all := y.participants(2)
 	ctx := y.t.Context()
 	y.returned(all[0].enter(ctx), all[1].enter(ctx))
@@ -266,7 +268,7 @@ func (y *yard) deadInsideAskedAgain() {
 }
 
 // notDead shows that a participant that leaves twice at once is not taken for dead.
-func (y *yard) notDead() {
+func (y *barrierFixture) notDead() {
 	all := y.participants(2)
 	ctx := y.t.Context()
 	y.returned(all[0].enter(ctx), all[1].enter(ctx))
@@ -282,7 +284,7 @@ func (y *yard) notDead() {
 }
 
 // allDeadInside shows that the next round begins when all of them inside are dead.
-func (y *yard) allDeadInside() {
+func (y *barrierFixture) allDeadInside() {
 	all := y.participants(2)
 	ctx := y.t.Context()
 	y.returned(all[0].enter(ctx), all[1].enter(ctx))
@@ -296,7 +298,7 @@ func (y *yard) allDeadInside() {
 }
 
 // deadBeforeItOpensTheBarrier is of the n-th, which dies before it has opened the barrier.
-func (y *yard) deadBeforeItOpensTheBarrier() {
+func (y *barrierFixture) deadBeforeItOpensTheBarrier() {
 	all := y.participants(3)
 	ctx := y.t.Context()
 	one := all[0].enter(ctx)
@@ -315,7 +317,7 @@ func (y *yard) deadBeforeItOpensTheBarrier() {
 }
 
 // The last to come for the second round gives up. Its opening lands after that.
-func (y *yard) goneBeforeItOpensTheBarrier() {
+func (y *barrierFixture) goneBeforeItOpensTheBarrier() {
 	all := y.participants(4)
 	ctx := y.t.Context()
 	one, two := all[0].enter(ctx), all[1].enter(ctx)
@@ -341,7 +343,7 @@ func (y *yard) goneBeforeItOpensTheBarrier() {
 }
 
 // deadByItsKey is of one whose key was deleted.
-func (y *yard) deadByItsKey() {
+func (y *barrierFixture) deadByItsKey() {
 	all := y.participants(3)
 	ctx := y.t.Context()
 	lost := all[0].enter(ctx)
@@ -354,8 +356,8 @@ func (y *yard) deadByItsKey() {
 	y.returned(all[0].leave(ctx), all[1].leave(ctx))
 }
 
-func TestDoubleBarrierContexts(t *testing.T) {
-	inYard(t, 2, func(y *yard) { // Enter that gives up is not counted, and can be called again
+func TestDoubleBarrier_Contexts(t *testing.T) {
+	withBarrier(t, 2, func(y *barrierFixture) { // Enter that gives up is not counted, and can be called again
 		all := y.participants(2)
 		ctx := y.t.Context()
 		bound, cancel := context.WithTimeout(ctx, time.Second)
@@ -374,7 +376,7 @@ func TestDoubleBarrierContexts(t *testing.T) {
 		y.blocked(again)
 		y.returned(all[1].leave(ctx), again)
 		require.Equal(y.t, context.Canceled, all[0].Enter(cancelled()))
-	}, func(y *yard) { // without an answer
+	}, func(y *barrierFixture) { // without an answer
 		all := y.participants(2)
 		ctx := y.t.Context()
 		one := all[0].enter(ctx)
@@ -386,14 +388,14 @@ func TestDoubleBarrierContexts(t *testing.T) {
 		y.waitKeys(all[0].client, 2)
 		all[1].faults.LoseAnswer(fault.Txn, 1, rpctypes.ErrTimeout)
 		y.returned(all[0].leave(ctx), all[1].leave(ctx))
-	}, func(y *yard) { // permanent errors
+	}, func(y *barrierFixture) { // permanent errors
 		all := y.participants(1)
 		all[0].faults.Refuse(fault.Txn, 1, codes.PermissionDenied, "etcdserver: permission denied")
 		require.Equal(y.t, rpctypes.ErrPermissionDenied, all[0].Enter(y.t.Context()))
 		all[0].faults.Refuse(fault.Get, 1, codes.PermissionDenied, "etcdserver: permission denied")
 		require.Equal(y.t, rpctypes.ErrPermissionDenied, all[0].Enter(y.t.Context()))
 		require.Empty(y.t, etcdtest.Keys(y.t, all[0].client, y.name+"/waiters/"))
-	}, func(y *yard) { // the client is closed
+	}, func(y *barrierFixture) { // the client is closed
 		all := y.participants(1)
 		revokedAtEnd(y.t, y.participant().client, all[0].session.Lease())
 		call := all[0].enter(y.t.Context())
@@ -404,8 +406,8 @@ func TestDoubleBarrierContexts(t *testing.T) {
 }
 
 // A watch whose stream is dead delays Enter and Leave for no longer than the TTL.
-func TestDoubleBarrierDoesNotTrustInSilence(t *testing.T) {
-	inYard(t, 2, func(y *yard) {
+func TestDoubleBarrier_DoesNotTrustInSilence(t *testing.T) {
+	withBarrier(t, 2, func(y *barrierFixture) {
 		all := y.participants(2)
 		ctx := y.t.Context()
 		// late is how long after the one call the other one returns, which has waited by a watch that is
@@ -430,7 +432,7 @@ func TestDoubleBarrierDoesNotTrustInSilence(t *testing.T) {
 	})
 }
 
-func TestDoubleBarrierForMany(t *testing.T) {
+func TestDoubleBarrier_ForMany(t *testing.T) {
 	t.Parallel()
 	const members, rounds = 5, 6
 	c, name := client(t), prefix(t)
@@ -455,7 +457,7 @@ func TestDoubleBarrierForMany(t *testing.T) {
 
 // The second of three is about to open the barrier for the first and itself. The first dies, so the third
 // opens it. The server compares fewer keys than there are participants.
-func TestDoubleBarrierBeginsARoundOnce(t *testing.T) {
+func TestDoubleBarrier_BeginsARoundOnce(t *testing.T) {
 	t.Parallel()
 	if !server(t).Embedded() { // only those can be configured
 		return
@@ -487,25 +489,11 @@ func TestDoubleBarrierBeginsARoundOnce(t *testing.T) {
 	require.NoError(t, left.Wait(t))
 }
 
-// A commit of etcd's compares 128 keys at most.
-func TestDoubleBarrierForMoreThanACommitCompares(t *testing.T) {
-	t.Parallel()
-	const members = 130
-	c, name := client(t), prefix(t)
-	var calls []*etcdtest.Call
-	for range members {
-		d := concurrency.NewDoubleBarrier(session(t, c), name, members)
-		calls = append(calls, etcdtest.Go(func() error { return d.Enter(t.Context()) }))
-	}
-	for _, call := range calls {
-		require.NoError(t, call.Wait(t))
-	}
-}
+func TestDoubleBarrier_LongQueue(t *testing.T) { virtual.Run(t, virtual.Options{}, longBarrierQueue) }
 
-func TestDoubleBarrierWithManyParticipants(t *testing.T) {
-	t.Parallel()
-	const waiting = 130
-	c, name := client(t), prefix(t)
+func longBarrierQueue(b *virtual.Bubble) {
+	const waiting, name = 130, "barrier"
+	t, c, _ := remote(b)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	one, two := concurrency.NewDoubleBarrier(session(t, c), name, 2), concurrency.NewDoubleBarrier(session(t, c), name, 2)
@@ -530,9 +518,74 @@ func TestDoubleBarrierWithManyParticipants(t *testing.T) {
 	}
 }
 
+// 200 participants are also more than a commit can compare.
+func TestDoubleBarrier_RequestsPerParticipant(t *testing.T) {
+	for _, n := range []int{20, 200} {
+		for _, order := range []string{"Forward", "Backward", "Random"} {
+			t.Run(fmt.Sprint(order, n), func(t *testing.T) {
+				withBarrier(t, n, func(y *barrierFixture) { y.leaveOneByOne(order) })
+			})
+		}
+	}
+}
+
+func (y *barrierFixture) leaveOneByOne(order string) {
+	t, c, _ := remote(y.b)
+	f := counted(t, c)
+	all, calls := make([]participant, y.n), make([]*etcdtest.Call, y.n)
+	for i := range all {
+		all[i].DoubleBarrier = concurrency.NewDoubleBarrier(session(t, c), y.name, y.n)
+		calls[i] = all[i].enter(t.Context())
+	}
+	y.returned(calls...)
+	switch order {
+	case "Backward":
+		slices.Reverse(all)
+	case "Random":
+		y.b.Rand("order").Shuffle(y.n, func(i, j int) { all[i], all[j] = all[j], all[i] })
+	}
+	for i, p := range all {
+		y.blocked(calls[:i]...)
+		calls[i] = p.leave(t.Context())
+	}
+	y.returned(calls...)
+	t.Log(f)
+	steps := 2 // of Leave; each costs two reads and a watch
+	if order == "Random" {
+		steps = int(2 * math.Log(float64(y.n))) // twice the expected number
+	}
+	require.LessOrEqual(t, f.KV(), (10+2*steps)*y.n)
+	require.LessOrEqual(t, f.Count(fault.Watch), (3+steps)*y.n)
+	y.nothingLeft(c)
+}
+
+func TestDoubleBarrier_LargeWithNextRound(t *testing.T) {
+	const n = 17
+	withBarrier(t, n, func(y *barrierFixture) {
+		ctx, all := y.t.Context(), y.participants(2*n+1)
+		var entered, left []*etcdtest.Call
+		for i, p := range all {
+			entered = append(entered, p.enter(ctx))
+			y.waitKeys(p.client, i+1)
+		}
+		y.returned(entered[:n]...)
+		y.blocked(entered[n:]...)
+		_, err := all[0].client.Delete(ctx, fmt.Sprintf("%s/waiters/%x", y.name, all[2*n].session.Lease()))
+		require.NoError(y.t, err)
+		require.Equal(y.t, concurrency.ErrSessionExpired, entered[2*n].Wait(y.t))
+		for _, p := range all[1:n] {
+			left = append(left, p.leave(ctx))
+		}
+		waiting := slices.Concat(left, entered[n:2*n])
+		y.blocked(waiting...)
+		revoke(y.t, all[1].client, all[0].session)
+		y.returned(waiting...)
+	})
+}
+
 // The key was copied from a store whose revisions are higher.
-func TestDoubleBarrierOfAnotherStore(t *testing.T) {
-	inYard(t, 2, func(y *yard) {
+func TestDoubleBarrier_OfAnotherStore(t *testing.T) {
+	withBarrier(t, 2, func(y *barrierFixture) {
 		two := y.participants(2)
 		_, err := two[0].client.Put(y.t.Context(), y.name+"/ready", "1000000000")
 		require.NoError(y.t, err)
@@ -564,7 +617,7 @@ func TestBarrier(t *testing.T) {
 	bound, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
 	defer cancel()
 	require.Equal(t, context.DeadlineExceeded, theirs.Wait(bound))
-	require.True(t, call.Running())
+	etcdtest.RequireBlocked(t, call)
 	require.NoError(t, theirs.Release(ctx))
 	require.NoError(t, call.Wait(t))
 	require.NoError(t, theirs.Release(ctx), "nobody holds it")
@@ -598,7 +651,7 @@ func TestBarrier(t *testing.T) {
 	require.Equal(t, context.Canceled, b.Wait(cancelled()))
 }
 
-func TestBarrierMisuse(t *testing.T) {
+func TestBarrier_Misuse(t *testing.T) {
 	t.Parallel()
 	c := client(t)
 	s := session(t, c)

@@ -39,8 +39,9 @@ func (e *Election) Observe(ctx context.Context) <-chan *v3.GetResponse {
 	return out
 }
 
-// Leader returns the leader's key and value, in one call. It returns [ErrElectionNoLeader] if there is
-// no leader. Other errors are ctx's and etcd's. [LeaderOf] does the same without a session.
+// Leader returns the leader's key and value, in one request. It returns [ErrElectionNoLeader] if there is
+// no leader. Otherwise it fails with ctx.Err() or the error from etcd.
+// [LeaderOf] does the same without a session.
 func (e *Election) Leader(ctx context.Context) (*v3.GetResponse, error) {
 	checkContext(ctx)
 	return e.observer().leader(ctx)
@@ -62,8 +63,8 @@ func (l Leader) Vacant() bool { return l.Key == "" }
 // continues in the order of revisions. If there is no leader, it yields the zero [Leader]. A slow loop
 // misses intermediate states, but never the latest one.
 //
-// Transient errors are retried. The last pair has the error that ended the iteration: that of ctx,
-// [context.Canceled] if the client was closed, or a permanent one of etcd. Nothing keeps running after
+// Transient errors are retried. The last pair has the error that ended the iteration: ctx.Err(),
+// [context.Canceled] if the client was closed, or a permanent error from etcd. Nothing keeps running after
 // the loop.
 func (e *Election) Leaders(ctx context.Context) iter.Seq2[Leader, error] {
 	checkContext(ctx)
@@ -71,14 +72,15 @@ func (e *Election) Leaders(ctx context.Context) iter.Seq2[Leader, error] {
 }
 
 // LeadersOf is like [Election.Leaders], but needs no session. If a member stops responding while its
-// connection stays open, a change may be reported up to a minute late. LeadersOf makes no call itself.
+// connection stays open, a change may be reported up to a minute late. LeadersOf sends no request itself.
 // It panics if client is nil.
 func LeadersOf(ctx context.Context, client *v3.Client, name string) iter.Seq2[Leader, error] {
 	return observerOf(ctx, client, name).leaders(ctx)
 }
 
-// LeaderOf returns the leader of the election with that name, in one call. It needs no session. It
-// returns [ErrElectionNoLeader] if there is no leader. Other errors are ctx's and etcd's. It panics if
+// LeaderOf returns the leader of the election with that name, in one request. It needs no session. It
+// returns [ErrElectionNoLeader] if there is no leader. Otherwise it fails with ctx.Err() or the error from etcd.
+// It panics if
 // client is nil.
 func LeaderOf(ctx context.Context, client *v3.Client, name string) (Leader, error) {
 	resp, err := observerOf(ctx, client, name).leader(ctx)
@@ -118,7 +120,7 @@ func leaderIn(resp *v3.GetResponse) Leader {
 type observer struct {
 	client    *v3.Client
 	prefix    string
-	patience  time.Duration // within which changes are reported even if a member is silent
+	patience  time.Duration // within which changes are reported even if a member is unresponsive
 	vacancies bool          // also report that there is no leader
 	trace     *tracing      // of the session; nil without a session
 

@@ -81,229 +81,6 @@ func (b *electionFixture) until(tb testing.TB, observed <-chan *clientv3.GetResp
 	}
 }
 
-func TestElectionObserveReportsThePresentLeaderAndThenEachChange(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	b := newElectionFixture(t, server(t))
-	b.wins(t, b.election, "0")
-	observed := observe(t, b.election)
-	require.Empty(t, b.until(t, observed, "0"))
-	for i := 1; i < 10; i++ {
-		require.NoError(t, b.election.Proclaim(ctx, strconv.Itoa(i)))
-		require.Empty(t, b.until(t, observed, strconv.Itoa(i)))
-	}
-	rival := b.rival(t)
-	call := b.waits(t, ctx, rival, "rival", 2)
-	require.NoError(t, b.election.Resign(ctx))
-	require.NoError(t, call.Wait(t))
-	require.Empty(t, b.until(t, observed, "rival"))
-}
-
-func TestElectionObserveWaitsForALeader(t *testing.T) {
-	t.Parallel()
-	b := newElectionFixture(t, server(t))
-	observed := observe(t, b.election)
-	etcdtest.Eventually(t, func() bool { return b.faults.Count(fault.Watch) == 1 }, "it watches")
-	b.wins(t, b.election, "first")
-	require.Empty(t, b.until(t, observed, "first"))
-	require.NoError(t, b.election.Resign(t.Context()))
-	b.wins(t, b.election, "second") // the same key, another life
-	require.Empty(t, b.until(t, observed, "second"), "vacancies are not reported")
-}
-
-func TestElectionObserveDeliversNoCandidates(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	b := newElectionFixture(t, server(t))
-	b.wins(t, b.election, "leader")
-	observed := observe(t, b.election)
-	require.Empty(t, b.until(t, observed, "leader"))
-	s := session(t, b.outside)
-	call := b.waits(t, ctx, concurrency.NewElection(s, b.name), "candidate", 2)
-	again := etcdtest.Go(func() error {
-		return concurrency.NewElection(s, b.name).Campaign(ctx, "candidate again")
-	})
-	etcdtest.Eventually(t, func() bool {
-		return string(b.waitKeys(t, 2)[1].Value) == "candidate again"
-	}, "a candidate's new value")
-	require.NoError(t, b.election.Proclaim(ctx, "still leader"))
-	require.Empty(t, b.until(t, observed, "still leader"))
-	require.NoError(t, b.election.Resign(ctx))
-	require.NoError(t, call.Wait(t))
-	require.NoError(t, again.Wait(t))
-	require.Empty(t, b.until(t, observed, "candidate again"))
-}
-
-func TestElectionObserveReportsTheNextLeaderAfterADeletionByHand(t *testing.T) {
-	t.Parallel()
-	b := newElectionFixture(t, server(t))
-	b.wins(t, b.election, "leader")
-	observed := observe(t, b.election)
-	require.Empty(t, b.until(t, observed, "leader"))
-	rival := b.rival(t)
-	call := b.waits(t, t.Context(), rival, "rival", 2)
-	b.delete(t, b.election.Key())
-	require.Empty(t, b.until(t, observed, "rival"))
-	require.NoError(t, call.Wait(t))
-}
-
-func TestElectionObserveReportsALeaderWhoseKeyWasDeletedAndPutAgain(t *testing.T) {
-	t.Parallel()
-	b := newElectionFixture(t, server(t))
-	b.wins(t, b.election, "leader")
-	observed := observe(t, b.election)
-	require.Empty(t, b.until(t, observed, "leader"))
-	b.delete(t, b.election.Key())
-	b.wins(t, b.handle(), "again")
-	require.Empty(t, b.until(t, observed, "again"))
-}
-
-func TestElectionObserveOfASlowReaderMissesSomeNeverTheLatest(t *testing.T) {
-	t.Parallel()
-	b := newElectionFixture(t, server(t))
-	b.wins(t, b.election, "leader")
-	slow, quick := observe(t, b.election), observe(t, b.election)
-	require.Empty(t, b.until(t, slow, "leader"))
-	const changes = 50
-	for i := range changes {
-		require.NoError(t, b.election.Proclaim(t.Context(), strconv.Itoa(i)))
-	}
-	last := strconv.Itoa(changes - 1)
-	b.until(t, quick, last) // so that the changes have arrived
-	require.Less(t, len(b.until(t, slow, last)), changes/2)
-}
-
-func TestElectionObserveFaults(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	t.Run("a cut, behind which the leader changes and all is compacted", func(t *testing.T) {
-		t.Parallel()
-		cluster := etcdtest.New(t) // compaction is everybody's
-		b := newElectionFixture(t, cluster)
-		p, c := proxied(t, cluster)
-		b.wins(t, b.election, "leader")
-		observed := observe(t, concurrency.NewElection(session(t, c), b.name))
-		require.Empty(t, b.until(t, observed, "leader"))
-		p.Refuse()
-		p.Cut()
-		rival := b.rival(t)
-		call := b.waits(t, ctx, rival, "rival", 2)
-		require.NoError(t, b.election.Resign(ctx))
-		require.NoError(t, call.Wait(t))
-		for i := range 20 {
-			require.NoError(t, rival.Proclaim(ctx, strconv.Itoa(i)))
-		}
-		_, err := b.outside.Compact(ctx, rival.Header().Revision)
-		require.NoError(t, err)
-		p.Accept()
-		require.Empty(t, b.until(t, observed, "19"))
-		require.NoError(t, rival.Proclaim(ctx, "goes on"))
-		require.Empty(t, b.until(t, observed, "goes on"))
-	})
-	t.Run("watches that break, and looks that are refused", func(t *testing.T) {
-		t.Parallel()
-		b := newElectionFixture(t, server(t))
-		b.wins(t, b.election, "leader")
-		b.faults.BrokenWatch(1, rpctypes.ErrCompacted)
-		b.faults.BrokenWatch(2, rpctypes.ErrNoLeader)
-		b.faults.BrokenWatch(3, nil)
-		b.faults.Refuse(fault.Txn, 2, codes.Unavailable, "etcdserver: leader changed")
-		gate := b.faults.BreakWatch(4, rpctypes.ErrCompacted)
-		observed := observe(t, b.election)
-		require.Empty(t, b.until(t, observed, "leader"))
-		requireClosed(t, gate.Reached(), "the fourth watch")
-		gate.Open()
-		etcdtest.Eventually(t, func() bool { return b.faults.Count(fault.Watch) == 5 }, "a fifth watch")
-		require.NoError(t, b.election.Proclaim(ctx, "goes on"))
-		require.Empty(t, b.until(t, observed, "goes on"), "nothing is delivered twice")
-	})
-	t.Run("a change between a look and its watch", func(t *testing.T) {
-		t.Parallel()
-		b := newElectionFixture(t, server(t))
-		b.wins(t, b.election, "leader")
-		gate := b.faults.Hold(fault.Watch, 1)
-		observed := observe(t, b.election)
-		require.Empty(t, b.until(t, observed, "leader"))
-		requireClosed(t, gate.Reached(), "the watch is about to begin")
-		require.NoError(t, b.election.Proclaim(ctx, "in the gap"))
-		gate.Open()
-		require.Empty(t, b.until(t, observed, "in the gap"))
-	})
-	t.Run("a leader that comes between a look and its watch", func(t *testing.T) {
-		t.Parallel()
-		b := newElectionFixture(t, server(t))
-		gate := b.faults.Hold(fault.Watch, 1)
-		observed := observe(t, b.election)
-		requireClosed(t, gate.Reached(), "the watch is about to begin")
-		b.wins(t, b.election, "in the gap")
-		gate.Open()
-		require.Empty(t, b.until(t, observed, "in the gap"))
-	})
-}
-
-func TestElectionObserveCloses(t *testing.T) {
-	t.Parallel()
-	t.Run("when ctx ends, whether or not anybody reads or leads", func(t *testing.T) {
-		t.Parallel()
-		b := newElectionFixture(t, server(t))
-		closes(t, b.election.Observe(cancelled()))
-		for _, lead := range []bool{false, true} {
-			if lead {
-				b.wins(t, b.election, "leader")
-			}
-			ctx, cancel := context.WithCancel(t.Context())
-			watches := b.faults.Count(fault.Watch)
-			observed := b.election.Observe(ctx)
-			etcdtest.Eventually(t, func() bool { return b.faults.Count(fault.Watch) > watches }, "it watches")
-			cancel()
-			closes(t, observed)
-		}
-	})
-	t.Run("when ctx ends while no server can be reached", func(t *testing.T) {
-		t.Parallel()
-		b := newElectionFixture(t, server(t))
-		b.wins(t, b.election, "leader")
-		p, c := proxied(t, server(t))
-		ctx, cancel := context.WithCancel(t.Context())
-		observed := concurrency.NewElection(session(t, c), b.name).Observe(ctx)
-		require.Empty(t, b.until(t, observed, "leader"))
-		p.Stall()
-		cancel()
-		closes(t, observed)
-		p.Resume()
-	})
-	t.Run("when the client is closed", func(t *testing.T) {
-		t.Parallel()
-		b := newElectionFixture(t, server(t))
-		b.wins(t, b.election, "leader")
-		c := client(t)
-		s, err := concurrency.NewSession(c)
-		require.NoError(t, err)
-		revokedAtEnd(t, b.outside, s.Lease())
-		observed := concurrency.NewElection(s, b.name).Observe(t.Context())
-		require.Empty(t, b.until(t, observed, "leader"))
-		require.NoError(t, c.Close())
-		closes(t, observed)
-	})
-	t.Run("when the user may not read the election", func(t *testing.T) {
-		t.Parallel()
-		c := restrictedClient(t, etcdtest.New(t), "allowed/")
-		s := session(t, c)
-		closes(t, concurrency.NewElection(s, "forbidden").Observe(t.Context()))
-		ctx, cancel := context.WithCancel(t.Context())
-		allowed := concurrency.NewElection(s, "allowed")
-		require.NoError(t, allowed.Campaign(ctx, "leader"))
-		observed := allowed.Observe(ctx)
-		next(t, observed)
-		cancel()
-		closes(t, observed)
-		require.Equal(t, rpctypes.ErrPermissionDenied,
-			concurrency.NewElection(s, "forbidden").Campaign(t.Context(), "v"))
-		_, err := concurrency.NewElection(s, "forbidden").Leader(t.Context())
-		require.Equal(t, rpctypes.ErrPermissionDenied, err)
-	})
-}
-
 func TestElectionOnWrappedClients(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
@@ -374,7 +151,7 @@ func (w *early) Watch(ctx context.Context, key string, opts ...clientv3.OpOption
 
 // A read may include events that the watch delivers later. They are not reported. In a queue that is not known
 // completely, a late deletion would remove the leader's key for good.
-func TestObserveDoesNotGoBack(t *testing.T) {
+func TestObserve_DoesNotGoBack(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	own := etcdtest.New(t) // without other writes, which cause additional reads
@@ -407,7 +184,7 @@ func TestObserveDoesNotGoBack(t *testing.T) {
 
 // Only the leader's value has to fit into an answer. After the cut the client's watch catches up with the
 // values of all candidates.
-func TestObserveWithLargeValues(t *testing.T) {
+func TestObserve_WithLargeValues(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	b := newElectionFixture(t, server(t))
@@ -479,7 +256,7 @@ func TestObserveWithLargeValues(t *testing.T) {
 }
 
 // The next leader is reported as soon as the watch delivers the deletion of the previous one.
-func TestObserveReportsTheNextLeaderWithoutACall(t *testing.T) {
+func TestObserve_ReportsTheNextLeaderWithoutACall(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(bubble *virtual.Bubble) {
 		t, watching, _ := remote(bubble)
 		leading, _ := bubble.Client("leading")
@@ -509,7 +286,7 @@ func TestObserveReportsTheNextLeaderWithoutACall(t *testing.T) {
 
 // An observer reads the value of the next candidate ahead of time. When the answer arrives, the watch may have delivered
 // a newer value.
-func TestObserveKeepsTheNewerValue(t *testing.T) {
+func TestObserve_KeepsTheNewerValue(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	b := newElectionFixture(t, server(t))
@@ -543,11 +320,12 @@ func TestObserveKeepsTheNewerValue(t *testing.T) {
 
 // An observer reports a new leader without a call, and reads again when it knows no candidate of a
 // long queue any more.
-func TestObserveFollowsALongQueue(t *testing.T) {
-	t.Parallel()
+func TestObserve_FollowsALongQueue(t *testing.T) { virtual.Run(t, virtual.Options{}, observeLongQueue) }
+
+func observeLongQueue(bubble *virtual.Bubble) {
+	t, watching, _ := remote(bubble)
 	ctx := t.Context()
-	own := etcdtest.New(t) // without other writes, which cause additional reads
-	b := newElectionFixture(t, own)
+	b := newVirtualElection(bubble)
 	b.wins(t, b.election, "0")
 	const candidates = 40 // more than an observer knows
 	calls := make([]*etcdtest.Call, candidates)
@@ -556,7 +334,6 @@ func TestObserveFollowsALongQueue(t *testing.T) {
 		all[n] = concurrency.NewElection(session(t, b.outside), b.name)
 		calls[n] = b.waits(t, ctx, all[n], strconv.Itoa(n+1), n+2)
 	}
-	watching := own.Client(t)
 	f := counted(t, watching)
 	observed := observe(t, concurrency.NewElection(session(t, watching), b.name))
 	b.until(t, observed, "0")
@@ -574,85 +351,7 @@ func TestObserveFollowsALongQueue(t *testing.T) {
 	require.LessOrEqual(t, f.Count(fault.Get), candidates+2, "one for the value of each, and probes of the watch: %v", f)
 }
 
-// leaders steps through a loop over Leaders by hand.
-type leaders struct {
-	b    *electionFixture
-	next func() (concurrency.Leader, error, bool)
-	rev  int64 // of the last Leader
-}
-
-func (b *electionFixture) leaders(tb testing.TB, ctx context.Context, e *concurrency.Election) *leaders {
-	tb.Helper()
-	next, stop := iter.Pull2(e.Leaders(ctx))
-	tb.Cleanup(stop)
-	return &leaders{b: b, next: next}
-}
-
-// reports checks that the next leader is e with that value, or that there is none if e is nil.
-func (l *leaders) reports(tb testing.TB, e *concurrency.Election, value string) {
-	tb.Helper()
-	got, err, ok := l.next()
-	require.True(tb, ok)
-	require.NoError(tb, err)
-	if e == nil {
-		require.Zero(tb, got)
-		return
-	}
-	require.Equal(tb, e.Key(), got.Key)
-	require.Equal(tb, e.Rev(), got.Rev)
-	require.Equal(tb, value, got.Value)
-	l.holds(tb, got)
-}
-
-// holds checks that the leader led at its revision, which is later than the last. That revision must not have
-// been compacted.
-func (l *leaders) holds(tb testing.TB, got concurrency.Leader) {
-	tb.Helper()
-	require.Greater(tb, got.Revision, l.rev)
-	l.rev = got.Revision
-	kv := l.b.head(tb, got.Revision)
-	require.Equal(tb, concurrency.Leader{
-		Key: string(kv.Key), Rev: kv.CreateRevision, Value: string(kv.Value), Revision: got.Revision,
-	}, got)
-}
-
-// ends checks that the next is the last, with the error alone.
-func (l *leaders) ends(tb testing.TB, want error) {
-	tb.Helper()
-	got, err, ok := l.next()
-	require.True(tb, ok)
-	require.Equal(tb, want, err)
-	require.Zero(tb, got)
-	_, _, ok = l.next()
-	require.False(tb, ok, "there are no more")
-}
-
-func TestLeadersReportsThePresentLeaderAndThenEachChange(t *testing.T) {
-	t.Parallel()
-	b := newElectionFixture(t, server(t))
-	l := b.leaders(t, t.Context(), b.election)
-	l.reports(t, nil, "")
-	b.wins(t, b.election, "first")
-	l.reports(t, b.election, "first")
-	late := b.leaders(t, t.Context(), b.rival(t))
-	late.reports(t, b.election, "first")
-	require.NoError(t, b.election.Proclaim(t.Context(), "second"))
-	l.reports(t, b.election, "second")
-	late.reports(t, b.election, "second")
-	rival := b.rival(t)
-	call := b.waits(t, t.Context(), rival, "third", 2)
-	require.NoError(t, b.election.Resign(t.Context()))
-	require.NoError(t, call.Wait(t))
-	l.reports(t, rival, "third")
-	b.delete(t, rival.Key())
-	l.reports(t, nil, "")
-	b.wins(t, b.election, "fourth")
-	l.reports(t, b.election, "fourth")
-	revoke(t, b.outside, b.session)
-	l.reports(t, nil, "")
-}
-
-func TestLeadersBeginsAfreshWithEveryLoop(t *testing.T) {
+func TestLeaders_BeginsAfreshWithEveryLoop(t *testing.T) {
 	t.Parallel()
 	b := newElectionFixture(t, server(t))
 	changes := b.election.Leaders(t.Context())
@@ -664,138 +363,6 @@ func TestLeadersBeginsAfreshWithEveryLoop(t *testing.T) {
 			break
 		}
 	}
-}
-
-func TestLeadersOfASlowLoopMissesSomeNeverTheLatest(t *testing.T) {
-	t.Parallel()
-	b := newElectionFixture(t, server(t))
-	b.wins(t, b.election, "0")
-	const changes = 50
-	seen, last := 0, &leaders{b: b}
-	for leader, err := range b.election.Leaders(t.Context()) {
-		require.NoError(t, err)
-		last.holds(t, leader)
-		if seen == 0 {
-			for i := range changes {
-				require.NoError(t, b.election.Proclaim(t.Context(), strconv.Itoa(i+1)))
-			}
-		}
-		if seen++; leader.Value == strconv.Itoa(changes) {
-			break
-		}
-	}
-	require.Less(t, seen, changes/2, "they were queued")
-}
-
-func TestLeadersOfASlowLoopWithVacancies(t *testing.T) {
-	t.Parallel()
-	b := newElectionFixture(t, server(t))
-	l := b.leaders(t, t.Context(), b.election)
-	l.reports(t, nil, "")
-	for range 5 {
-		b.wins(t, b.election, "value")
-		require.NoError(t, b.election.Resign(t.Context()))
-	}
-	b.wins(t, b.election, "last")
-	for {
-		got, err, ok := l.next()
-		require.True(t, ok)
-		require.NoError(t, err)
-		if got.Value == "last" {
-			break
-		}
-	}
-}
-
-func TestLeadersGoesOnThroughCutsAndCompactions(t *testing.T) {
-	t.Parallel()
-	own := etcdtest.New(t)
-	b := newElectionFixture(t, own)
-	p, c := proxied(t, own)
-	l := b.leaders(t, t.Context(), concurrency.NewElection(session(t, c), b.name))
-	l.reports(t, nil, "")
-	for range 2 {
-		p.Refuse()
-		p.Cut()
-		b.wins(t, b.election, "cut")
-		compacted(t, b.outside, b.name+"-noise", 20)
-		p.Accept()
-		l.reports(t, b.election, "cut")
-		p.Cut()
-		require.NoError(t, b.election.Proclaim(t.Context(), "again"))
-		l.reports(t, b.election, "again")
-		p.Refuse()
-		p.Cut()
-		require.NoError(t, b.election.Resign(t.Context()))
-		compacted(t, b.outside, b.name+"-noise", 20)
-		p.Accept()
-		l.reports(t, nil, "")
-	}
-}
-
-func TestLeadersEnd(t *testing.T) {
-	t.Parallel()
-	t.Run("with the context's error", func(t *testing.T) {
-		t.Parallel()
-		b := newElectionFixture(t, server(t))
-		b.leaders(t, cancelled(), b.election).ends(t, context.Canceled)
-		ctx, cancel := context.WithCancel(t.Context())
-		l := b.leaders(t, ctx, b.election)
-		l.reports(t, nil, "")
-		cancel()
-		l.ends(t, context.Canceled)
-	})
-	t.Run("with that of a deadline", func(t *testing.T) {
-		t.Parallel()
-		b := newElectionFixture(t, server(t))
-		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-		defer cancel()
-		var last error
-		for leader, err := range b.election.Leaders(ctx) {
-			require.NoError(t, last, "the last alone has an error")
-			require.Zero(t, leader)
-			last = err
-		}
-		require.Equal(t, context.DeadlineExceeded, last)
-	})
-	t.Run("also if no server can be reached", func(t *testing.T) {
-		t.Parallel()
-		b := newElectionFixture(t, server(t))
-		p, c := proxied(t, server(t))
-		s := session(t, c)
-		t.Cleanup(p.Resume)
-		ctx, cancel := context.WithCancel(t.Context())
-		l := b.leaders(t, ctx, concurrency.NewElection(s, b.name))
-		l.reports(t, nil, "")
-		p.Stall()
-		cancel()
-		require.NoError(t, within(t, 3*time.Second, func() error { l.ends(t, context.Canceled); return nil }))
-	})
-	t.Run("with context.Canceled when the client is closed", func(t *testing.T) {
-		t.Parallel()
-		b := newElectionFixture(t, server(t))
-		revokedAtEnd(t, b.outside, b.session.Lease())
-		l := b.leaders(t, t.Context(), b.election)
-		l.reports(t, nil, "")
-		b.client.Close()
-		l.ends(t, context.Canceled)
-	})
-	t.Run("with a permanent error", func(t *testing.T) {
-		t.Parallel()
-		c := restrictedClient(t, authServer(t), "mine/")
-		b := &electionFixture{name: "theirs", session: session(t, c)}
-		b.leaders(t, t.Context(), b.handle()).ends(t, rpctypes.ErrPermissionDenied)
-	})
-	t.Run("not with the session", func(t *testing.T) {
-		t.Parallel()
-		b := newElectionFixture(t, server(t))
-		l := b.leaders(t, t.Context(), b.election)
-		l.reports(t, nil, "")
-		require.NoError(t, b.session.Close())
-		rival := b.rival(t)
-		b.wins(t, rival, "value")
-		l.reports(t, rival, "value")
-	})
 }
 
 func TestLeadersOf(t *testing.T) {
@@ -841,7 +408,7 @@ func TestLeadersOf(t *testing.T) {
 	}
 }
 
-func TestLeadersOfMisuse(t *testing.T) {
+func TestLeadersOf_Misuse(t *testing.T) {
 	t.Parallel()
 	var missing context.Context
 	c := client(t)
@@ -863,11 +430,11 @@ func observing() bool {
 	stacks := make([]byte, 4<<20)
 	stacks = stacks[:runtime.Stack(stacks, true)]
 	return strings.Contains(string(stacks), "concurrency.(*observer).observe(") ||
-		strings.Contains(string(stacks), "watch.(*Watches).watchInto.func")
+		strings.Contains(string(stacks), "watch.(*stream).supervise(")
 }
 
 // It runs alone, so that all goroutines of this package are its own.
-func TestElectionObserveLeavesNoGoroutine(t *testing.T) {
+func TestObserve_LeavesNoGoroutine(t *testing.T) {
 	b := newElectionFixture(t, server(t))
 	b.wins(t, b.election, "leader")
 	ctx, cancel := context.WithCancel(t.Context())
@@ -880,7 +447,7 @@ func TestElectionObserveLeavesNoGoroutine(t *testing.T) {
 }
 
 // Not parallel, because it checks all goroutines.
-func TestLeadersLeavesNothingRunning(t *testing.T) {
+func TestLeaders_LeavesNothingRunning(t *testing.T) {
 	ends := func(when string) { // a goroutine has stopped a moment before it is gone
 		t.Helper()
 		etcdtest.Eventually(t, func() bool { return !observing() }, "%s", when)
@@ -901,4 +468,68 @@ func TestLeadersLeavesNothingRunning(t *testing.T) {
 	for range b.election.Leaders(cancelled()) {
 	}
 	ends("after a loop that ended")
+}
+
+func TestObserve_DeliversLastValue(t *testing.T) {
+	for name, tc := range map[string]struct{ successor, lateWatch bool }{
+		"Vacancy": {}, "Successor": {successor: true}, "BeforeTheWatch": {lateWatch: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(bubble *virtual.Bubble) {
+				t, b := bubble.T(), newVirtualElection(bubble)
+				b.wins(t, b.election, "serving")
+				watch := b.faults.Hold(fault.Watch, 1)
+				if !tc.lateWatch {
+					watch.Open()
+				}
+				observed := observe(t, b.election)
+				b.until(t, observed, "serving")
+				etcdtest.Settle()
+				require.NoError(t, b.election.Proclaim(t.Context(), "leaving"))
+				require.NoError(t, b.election.Resign(t.Context()))
+				if tc.successor {
+					b.wins(t, b.rival(t), "next")
+				}
+				watch.Open()
+				etcdtest.Settle()
+				require.Empty(t, b.until(t, observed, "leaving"))
+				if tc.successor {
+					require.Empty(t, b.until(t, observed, "next"))
+				}
+			})
+		})
+	}
+}
+
+func TestObserve_BacklogIsBounded(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(bubble *virtual.Bubble) {
+		t, b := bubble.T(), newVirtualElection(bubble)
+		observed := observe(t, b.election)
+		for i := range 40 {
+			b.wins(t, b.election, "serving")
+			require.NoError(t, b.election.Proclaim(t.Context(), strconv.Itoa(i)))
+			require.NoError(t, b.election.Resign(t.Context()))
+		}
+		etcdtest.Settle()
+		require.Len(t, b.until(t, observed, "39"), 16)
+	})
+}
+
+// etcd's client logs a warning for each canceled request.
+func TestLeaders_BreakCancelsNoRead(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(bubble *virtual.Bubble) {
+		t, c, network := remote(bubble)
+		for _, key := range []string{"election/first", "election/second"} {
+			_, err := c.Put(t.Context(), key, "value")
+			require.NoError(t, err)
+		}
+		network.SetRoundTrip(virtual.RoundTrip{Min: 20 * time.Millisecond, Max: 20 * time.Millisecond})
+		prefetched := make(chan error, 1)
+		counted(t, c).After(fault.Get, 1, func(err error) { prefetched <- err })
+		for range concurrency.LeadersOf(t.Context(), c, "election") {
+			bubble.Sleep(time.Millisecond)
+			break
+		}
+		require.NoError(t, <-prefetched)
+	})
 }

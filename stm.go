@@ -20,7 +20,7 @@ import (
 type STM interface {
 	// Get returns the value of the first key, or "" if the key does not exist, and adds all keys to the read
 	// set. If this attempt has written the first key, Get returns what was written, without a read if it is
-	// the only key. Keys that are not in the read set yet are read in one call, or in several if they are
+	// the only key. Keys that are not in the read set yet are read in one request, or in several if they are
 	// more than 128 or than the limit of [WithMaxTxnOps].
 	Get(key ...string) string
 	// Put adds a write to the write set. Of several writes to one key, the last one counts.
@@ -43,13 +43,14 @@ type STM interface {
 	// change or are deleted. clientv3.GetPrefixRangeEnd returns the end of a prefix, and "\x00" is the end of
 	// all keys.
 	//
-	// Up to 4096 keys are read in one call, if they fit into an answer. The commit of a transaction that
+	// Up to 4096 keys are read in one request, if they fit into a response. The commit of a transaction that
 	// writes compares each range and each key found in it, and the servers limit the number of comparisons.
 	// So such a transaction can read about 100 keys in ranges, unless the limit was raised. A transaction
 	// that only reads has no such limit, except at [RepeatableReads].
 	Range(begin, end string) []*mvccpb.KeyValue
 	// RangeN returns the first n keys of a range, or all if there are fewer. It adds only the part of the
-	// range to the read set that it had to read.
+	// range to the read set that it had to read. At the serializable levels, paging through a range
+	// within one transaction reads ahead, so that small pages cost about as much as one Range.
 	RangeN(begin, end string, n int) []*mvccpb.KeyValue
 	// DelRange adds the deletion of all keys from begin up to, but not including, end to the write set, and
 	// drops earlier writes to them. It deletes the keys that exist at the commit, and reads none. A key that
@@ -77,8 +78,8 @@ const (
 	// Serializable is the same, but keys that are only written don't conflict.
 	Serializable
 	// RepeatableReads reads each key once, at the latest revision, and conflicts with later changes of the
-	// keys that it has read. After a conflict everything is read again, call by call, while the levels above
-	// have the new values from the answer. So a transaction never commits if others write more often than
+	// keys that it has read. After a conflict everything is read again, one request at a time, while the levels above
+	// have the new values from the response. So a transaction never commits if others write more often than
 	// that takes.
 	RepeatableReads
 	// ReadCommitted reads each key once, at the latest revision, and never conflicts.
@@ -107,34 +108,34 @@ func (attempt) sealed() {}
 // [WithGuard]. Its response is successful and has the header of its reads.
 //
 // Unless the description says otherwise, nothing was committed if NewSTM returns one of these errors:
-//   - the error of apply, as it is;
-//   - the error of the abort context, as it is, unless the context ended during the commit;
+//   - the error of apply, unwrapped;
+//   - the error of the abort context, unwrapped, unless it was canceled during the commit;
 //   - context.Canceled if the client was closed before the commit;
 //   - [ErrGuardFailed];
 //   - rpctypes.ErrTooManyOps if the commit exceeds the servers' limit of operations, or an error that wraps
 //     it and has the numbers, see [WithMaxTxnOps];
 //   - rpctypes.ErrRequestTooLarge if the commit exceeds the servers' limit of bytes, or the client's own
 //     error if it exceeds the client's;
-//   - any other error of etcd, as it is;
+//   - any other error of etcd, unwrapped;
 //   - an error that wraps [ErrConflict] and names the keys, see [WithMaxAttempts];
-//   - an error that names the range, and wraps gRPC's, if one of its keys does not fit into an answer;
-//   - an error that wraps [ErrCommitUnknown] and the cause if the commit was not answered. It may have been
-//     carried out, and is not repeated. The error also wraps that of the abort context if it has ended. An
-//     answer that exceeds the client's MaxCallRecvMsgSize counts as none.
+//   - an error that names the range, and wraps gRPC's, if one of its keys does not fit into a response;
+//   - an error that wraps [ErrCommitUnknown] and the cause if the commit got no response. It may have been
+//     applied, and is not retried. The error also wraps the abort context's error, if any. A
+//     response that exceeds the client's MaxCallRecvMsgSize counts as lost.
 //
-// If the store is out of space, the error is rpctypes.ErrNoSpace, as it is. But etcd also returns it for a
-// commit that uses up the space, which it carries out. So NewSTM then reads a key that the commit was to
+// If the store is out of space, the error is rpctypes.ErrNoSpace, unwrapped. But etcd also returns it for a
+// commit that uses up the space, which it applies. So NewSTM then reads a key that the commit was to
 // write. Unless this proves that nothing was committed, the error wraps ErrCommitUnknown as well. There is no
 // proof for a transaction that has read nothing.
 //
-// Reads, and commits that write nothing, are repeated after transient errors for about ten seconds. If a
+// Reads, and commits that write nothing, are retried after transient errors for about ten seconds. If a
 // member stops responding, they are sent to another one after a few seconds. A commit that writes is sent
-// once, so such a member delays it until the abort context ends.
+// once, so such a member delays it until the abort context is done.
 //
-// A transaction costs one call for each method that reads something new, more for a long range, and one for the
+// A transaction costs one request for each method that reads something new, more for a long range, and one for the
 // commit, if it needs one. After a conflict only the commit is repeated, unless the function reads something else
 // or the level is [RepeatableReads]. A wait by Retry costs one watch for each key and range that was read, and
-// sometimes a call to compare them.
+// sometimes a request to compare them.
 //
 // NewSTM panics if c, apply or an option is nil.
 func NewSTM(c *v3.Client, apply func(STM) error, so ...STMOption) (*v3.TxnResponse, error) {
@@ -200,7 +201,7 @@ func WithIsolation(lvl Isolation) STMOption {
 	return func(o *stmOptions) { o.txn.Level = levels[lvl] }
 }
 
-// WithAbortContext sets the context that ends the transaction, including its calls and waits. The default is
+// WithAbortContext sets the context that ends the transaction, including its requests and waits. The default is
 // the client's context.
 func WithAbortContext(ctx context.Context) STMOption {
 	if ctx == nil {
@@ -210,13 +211,13 @@ func WithAbortContext(ctx context.Context) STMOption {
 }
 
 // WithPrefetch adds keys to the read set of every attempt before its function runs. They are read in one
-// call, which saves a call for each.
+// request, which saves a request for each.
 func WithPrefetch(keys ...string) STMOption {
 	return func(o *stmOptions) { o.txn.Prefetch = append(o.txn.Prefetch, keys...) }
 }
 
 // WithPrefetchRange adds the keys from begin up to, but not including, end to the read set of every attempt
-// before its function runs, as [STM.Range] does. It shares the call with the other prefetch options.
+// before its function runs, as [STM.Range] does. It shares the request with the other prefetch options.
 func WithPrefetchRange(begin, end string) STMOption {
 	iv := txn.NewInterval("WithPrefetchRange", begin, end)
 	return func(o *stmOptions) { o.txn.PrefetchRanges = append(o.txn.PrefetchRanges, iv) }
@@ -224,7 +225,7 @@ func WithPrefetchRange(begin, end string) STMOption {
 
 // WithGuard makes the transaction commit only if all comparisons are true at its commit. Otherwise NewSTM
 // returns [ErrGuardFailed] without another attempt. With [Mutex.IsOwner] or [Election.IsLeader] as a guard, a
-// former owner can't commit. The guards of a transaction that only reads are checked too, which takes a call.
+// former owner can't commit. The guards of a transaction that only reads are checked too, which takes a request.
 func WithGuard(cmps ...v3.Cmp) STMOption {
 	if len(cmps) == 0 {
 		panic("concurrency: WithGuard: nothing to compare")
@@ -238,7 +239,7 @@ func WithGuard(cmps ...v3.Cmp) STMOption {
 // 128 by default.
 func WithMaxTxnOps(n int) STMOption {
 	if n <= 0 {
-		panic(fmt.Sprintf("concurrency: WithMaxTxnOps: %d is not a limit", n))
+		panic(fmt.Sprintf("concurrency: WithMaxTxnOps: n must be positive, got %d", n))
 	}
 	return func(o *stmOptions) { o.txn.MaxOps = n }
 }
@@ -247,7 +248,7 @@ func WithMaxTxnOps(n int) STMOption {
 // have conflicted. Attempts that ended with Retry don't count.
 func WithMaxAttempts(n int) STMOption {
 	if n <= 0 {
-		panic(fmt.Sprintf("concurrency: WithMaxAttempts: %d is no number of attempts", n))
+		panic(fmt.Sprintf("concurrency: WithMaxAttempts: n must be positive, got %d", n))
 	}
 	return func(o *stmOptions) { o.txn.MaxConflicts = n }
 }

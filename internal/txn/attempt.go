@@ -40,7 +40,7 @@ type Attempt struct {
 type retryState struct {
 	snapshot
 
-	// batch is how many keys are read in one call, and page how many keys of an interval. They shrink when a
+	// batch is how many keys are read in one request, and page how many keys of an interval. They shrink when a
 	// call exceeds a limit.
 	batch, page int
 
@@ -50,7 +50,7 @@ type retryState struct {
 }
 
 // snapshot is a part of the store at one revision. The first read of an attempt sets the revision, unless the
-// attempt starts with a snapshot: the answer to a commit that conflicted, the events of a watch, or the
+// attempt starts with a snapshot: the response to a commit that conflicted, the events of a watch, or the
 // result of another transaction of this client.
 type snapshot struct {
 	header *pb.ResponseHeader // nil: nothing was read yet
@@ -104,7 +104,7 @@ func (a *Attempt) run(apply func(*Attempt) error) (err error) {
 // mustRun panics unless the function is running and no read has failed.
 func (a *Attempt) mustRun() {
 	if a.finished.Load() {
-		panic("concurrency: an STM was used after its function had returned")
+		panic("concurrency: use of an STM after its function has returned")
 	}
 	if a.err != nil { // the function has recovered the abort
 		panic(abort{})

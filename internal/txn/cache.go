@@ -90,7 +90,7 @@ func (c *cache) nextSpan(key string) int {
 	return i
 }
 
-// add adds the answer to a query at a revision.
+// add adds the response to a query at a revision.
 func (c *cache) add(q query, rev int64, resp *pb.RangeResponse) {
 	if q.end == "" {
 		c.keys[q.begin] = nil

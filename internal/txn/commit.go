@@ -56,7 +56,7 @@ func (a *Attempt) commit() (*v3.TxnResponse, error) {
 }
 
 // committedByReads reports whether the reads alone prove that the attempt is valid. A snapshot was the latest
-// state of the store at some time since Run was called. Guards can only be checked by a call.
+// state of the store at some time since Run was called. Guards can only be checked by a request.
 func (a *Attempt) committedByReads() bool {
 	level := a.options.Level
 	return len(a.writes) == 0 && !a.reads.empty() && len(a.options.Guards) == 0 && (level.Snapshot || !level.CheckReads)
@@ -116,7 +116,7 @@ func (a *Attempt) nothingWritten() bool {
 		len(resp.Kvs) > 0 && resp.Kvs[0].ModRevision <= a.header.Revision
 }
 
-// conflict takes the next attempt's snapshot from the answer to a commit that failed.
+// conflict takes the next attempt's snapshot from the response to a commit that failed.
 func (a *Attempt) conflict(resp *v3.TxnResponse, rereadings []query) error {
 	answers := resp.Responses
 	if len(a.options.Guards) > 0 {

@@ -79,7 +79,7 @@ func (c *contender) committed(latest snapshot, took time.Duration) {
 	}
 }
 
-// conflicted notes the answer to a commit that has conflicted over the intervals. It keeps the turn for the
+// conflicted notes the response to a commit that has conflicted over the intervals. It keeps the turn for the
 // next attempt.
 func (c *contender) conflicted(ivs []Interval, latest snapshot, took time.Duration) {
 	c.mu.Lock()

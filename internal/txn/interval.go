@@ -17,7 +17,7 @@ const unbounded = "\x00"
 // mistake of the program; method names the function that was called.
 func NewInterval(method, begin, end string) Interval {
 	if end != unbounded && end <= begin {
-		panic(fmt.Sprintf("concurrency: %s: the begin %q is not below the end %q", method, begin, end))
+		panic(fmt.Sprintf("concurrency: %s: begin %q must be less than end %q", method, begin, end))
 	}
 	if begin == "\x00" { // there is no key between "" and "\x00"
 		begin = ""
@@ -57,7 +57,7 @@ type query struct {
 	limit int // number of keys of an interval; 0: all
 }
 
-// get returns the arguments of a Get that returns a page of keys at most. The answer may therefore end before
+// get returns the arguments of a Get that returns a page of keys at most. The response may therefore end before
 // the interval does.
 func (q query) get(page int, opts ...v3.OpOption) (key string, all []v3.OpOption) {
 	if q.end == "" {

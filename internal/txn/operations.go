@@ -70,7 +70,7 @@ func (a *Attempt) Range(begin, end string) []*mvccpb.KeyValue {
 func (a *Attempt) RangeN(begin, end string, n int) []*mvccpb.KeyValue {
 	iv := NewInterval("RangeN", begin, end)
 	if n <= 0 {
-		panic(fmt.Sprintf("concurrency: RangeN: %d is no number of keys", n))
+		panic(fmt.Sprintf("concurrency: RangeN: n must be positive, got %d", n))
 	}
 	a.mustRun()
 	return copies(a.scan(iv, min(n, math.MaxInt/2), 0)) // scan adds to n

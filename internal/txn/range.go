@@ -17,7 +17,7 @@ import (
 //
 // Then the attempt's writes to single keys are laid over it.
 
-// prefetch reads what the options ask for, in one call if possible.
+// prefetch reads what the options ask for, in one request if possible.
 func (a *Attempt) prefetch() {
 	queries := a.missing(a.options.Prefetch)
 	for _, iv := range a.options.PrefetchRanges {
@@ -68,7 +68,7 @@ func (a *Attempt) scan(iv Interval, n int, rev int64) (found []*mvccpb.KeyValue)
 }
 
 // piece returns the beginning of an interval, up to its n-th key unless n is 0. If it has to call the
-// servers, it sets rev to the revision of their answer.
+// servers, it sets rev to the revision of their response.
 func (a *Attempt) piece(rest Interval, n int, rev *int64) span {
 	gap := rest // shrinks to the part that one source determines
 	for _, w := range a.deleted {
@@ -95,6 +95,9 @@ func (a *Attempt) piece(rest Interval, n int, rev *int64) span {
 	return s.cut(gap)
 }
 
+// readAheadAfter is how many keys of a range a function must have read to count as paging.
+const readAheadAfter = 16
+
 // fromSnapshot returns a span of the snapshot that contains the beginning of gap, or nil.
 //
 // If the function pages through a range, fromSnapshot reads ahead by as many keys as were read so
@@ -107,8 +110,12 @@ func (a *Attempt) fromSnapshot(gap Interval, n int) *span {
 	if n == 0 || !a.options.Level.Snapshot || i < 0 || a.reads.spans[i].end != gap.begin {
 		return nil
 	}
+	read := len(a.reads.spans[i].kvs)
+	if read < readAheadAfter {
+		return nil
+	}
 	a.ahead = cache{}
-	a.load(&a.ahead, []query{{gap, max(n, len(a.reads.spans[i].kvs))}}, 0)
+	a.load(&a.ahead, []query{{gap, max(n, read)}}, 0)
 	return a.ahead.spanAt(gap.begin)
 }
 

@@ -23,8 +23,8 @@ import (
 // defaultBatch is etcd's default limit on the operations of a transaction (--max-txn-ops).
 const defaultBatch = 128
 
-// defaultPage is how many keys of an interval are read in one call. Small pages are expensive, because the
-// servers count all keys of the interval for each call. With values of 1 KiB, the answer has the 4 MiB that
+// defaultPage is how many keys of an interval are read in one request. Small pages are expensive, because the
+// servers count all keys of the interval for each call. With values of 1 KiB, the response has the 4 MiB that
 // gRPC allows by default.
 const defaultPage = 4096
 
@@ -80,8 +80,8 @@ func (a *Attempt) load(into *cache, queries []query, rev int64) {
 	}
 }
 
-// shrink halves the batch or the page, for this attempt and later ones, if the call was too large. It reports
-// whether the call can be repeated.
+// shrink halves the batch or the page, for this attempt and later ones, if the request was too large. It reports
+// whether the request can be repeated.
 func (a *Attempt) shrink(batch []query, err error) bool {
 	// rpctypes.ErrTooManyRequests has the same code.
 	tooLarge := status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max")
@@ -120,7 +120,7 @@ func (a *Attempt) readAt(rev int64, queries []query) (*pb.ResponseHeader, []*pb.
 	return header, answers, err
 }
 
-// get reads in one call. The answers are in the order of the queries.
+// get reads in one request. The responses are in the order of the queries.
 func (a *Attempt) get(queries []query, opts ...v3.OpOption) (*pb.ResponseHeader, []*pb.RangeResponse, error) {
 	if len(queries) == 1 {
 		key, opts := queries[0].get(a.page, opts...)
@@ -154,7 +154,7 @@ func ranges(responses []*pb.ResponseOp) []*pb.RangeResponse {
 }
 
 const (
-	// maxFailures is after how many transient errors a transaction gives up a call, which takes about ten
+	// maxFailures is after how many transient errors a transaction gives up a request, which takes about ten
 	// seconds. Without an abort context it would otherwise block for as long as the servers are down.
 	maxFailures = 30
 	unlimited   = math.MaxInt64
@@ -163,7 +163,7 @@ const (
 	maxPatience = 10 * time.Second
 )
 
-// ask makes a call that writes nothing until it is answered, see [retry.Call]. It returns the error of the
+// ask makes a request that writes nothing until it is answered, see [retry.Call]. It returns the error of the
 // abort context or of the client if either has ended, and the last error after so many transient ones.
 func ask[R any](
 	a *Attempt, failures int64, call func(context.Context, v3.KV) (R, error),

@@ -1,7 +1,7 @@
 // Package txn runs functions as optimistic transactions on etcd.
 //
 // An [Attempt] reads keys and ranges, collects writes, and commits them in one etcd transaction that compares
-// what was read. If the comparisons fail, the function runs again, on the values in the answer. [Run] is this
+// what was read. If the comparisons fail, the function runs again, on the values in the response. [Run] is this
 // loop.
 //
 // The package relies on etcd alone to find conflicts. [Contention] only avoids commits that would fail, and the
@@ -77,7 +77,7 @@ type Report struct {
 	Paused, Reading, Committing time.Duration
 }
 
-// Run runs apply until an attempt commits, and returns the answer to the commit.
+// Run runs apply until an attempt commits, and returns the response to the commit.
 func Run(client *v3.Client, apply func(*Attempt) error, o Options) (*v3.TxnResponse, error) {
 	state := retryState{
 		batch: cmp.Or(o.MaxOps, defaultBatch), page: defaultPage, contender: &contender{Contention: o.Contention},
@@ -136,7 +136,7 @@ func (a *Attempt) finish(err error) error {
 }
 
 // conflictKeys returns the keys over which the attempt has conflicted. Without a snapshot these are all that
-// it has read, because the answer does not have their values.
+// it has read, because the response does not have their values.
 func (a *Attempt) conflictKeys() (keys []string) {
 	switch {
 	case a.err == errConflict: // the revision of a read was not available

@@ -26,7 +26,7 @@ func (a *Attempt) Retry() {
 		a.fail(errRetryUnchecked)
 	}
 	if a.reads.empty() {
-		panic("concurrency: Retry: the attempt has read nothing whose change could end the wait")
+		panic("concurrency: Retry called before reading anything; it would wait forever")
 	}
 	a.fail(errRetry)
 }
