@@ -123,7 +123,7 @@ type DoubleBarrier struct {
 // No other participant can get inside later, because create revisions only increase. When the barrier is
 // empty, the n-th participant of the next round puts the key. The participants that leave delete it.
 type round struct {
-	ticket    ticket
+	*hold
 	last      int64        // create revision of the last ticket; 0: the round has not begun
 	deletions atomic.Int64 // calls that may have deleted the ticket
 }
@@ -162,26 +162,21 @@ func (d *DoubleBarrier) Enter(ctx context.Context) error {
 			d.quit(r)
 		}
 	}()
-	txn, last := d.queue.lockJoin(), int64(0)
-	v, err := d.queue.participate(ctx, txn, func() (v view, err error) {
-		if v, err = d.queue.join(ctx, txn); err == nil {
-			last, err = d.untilInside(ctx, v.mine)
+	var held *hold
+	var last int64
+	a := &acquisition{queue: d.queue, txn: d.queue.lockJoin().withoutReads(), plain: true}
+	err := a.run(ctx, func(v view) (err error) {
+		if last, err = d.untilInside(ctx, v.mine); err == nil {
+			held, err = a.hold(v, nil)
 		}
-		if err == nil {
-			d.queue.lease().slots.at(txn.key, func(s *slot) {
-				if s.grant(v.mine) == nil { // the key is being deleted
-					err = ErrSessionExpired
-				}
-			})
-		}
-		return v, err
+		return err
 	})
 	if err != nil {
 		return leaseExpired(err)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	r.ticket, r.last, entered = v.mine, last, true
+	r.hold, r.last, entered = held, last, true
 	return nil
 }
 
@@ -311,7 +306,7 @@ func (d *DoubleBarrier) Leave(ctx context.Context) error {
 		return nil
 	}
 	r.deletions.Add(1)
-	_, err := d.queue.leave(ctx, r.ticket)
+	_, err := d.queue.release(ctx, r.hold, true)
 	switch {
 	case err == ErrSessionExpired && r.deletions.Load() == 1: // otherwise an earlier Leave may have deleted it
 		return d.takenForDead(ctx, r)

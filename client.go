@@ -4,6 +4,7 @@ import (
 	"context"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 	"weak"
 
@@ -21,6 +22,7 @@ import (
 type clientState struct {
 	renewals   *keepalive.Renewals
 	conn       *retry.Client
+	closed     atomic.Bool // a session has seen the client closed
 	contention txn.Contention
 	watches    *watch.Watches
 

@@ -203,7 +203,7 @@ func TestDo_Loss(t *testing.T) {
 		eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
 			l.faults.Hold(fault.Watch, 1)
 			l.faults.Hold(fault.Watch, 2)
-			require.Equal(t, concurrency.ErrSessionExpired, h.during(t.Context(), func(ctx context.Context) error {
+			require.Equal(t, concurrency.ErrKeyDeleted, h.during(t.Context(), func(ctx context.Context) error {
 				l.delete(t, h.Key())
 				return nil
 			}))
@@ -332,7 +332,7 @@ func TestDo_UnresponsiveServer(t *testing.T) {
 				})
 				requireClosed(t, returned, "the work")
 				cancel()
-				require.Equal(t, context.Canceled, promptly(t, call))
+				requireNotReleased(t, context.Canceled, promptly(t, call))
 				l.waitKeys(t, 1)
 				l.waitCleanedUp(t)
 				etcdtest.Eventually(t, func() bool { return h.Key() == "" }, "the release is answered")
@@ -373,7 +373,7 @@ func TestDo_AfterLostRelease(t *testing.T) {
 	eachLock(t, upstreamKinds, func(t *testing.T, l *lockTest, h holder) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var deletions [2]*fault.Gate // of the release and of the clean-up: lost for as long as the test runs
-		require.Equal(t, context.Canceled, h.during(ctx, func(context.Context) error {
+		requireNotReleased(t, context.Canceled, h.during(ctx, func(context.Context) error {
 			for i := range deletions {
 				deletions[i] = l.faults.Hold(fault.Txn, i+1)
 			}
@@ -387,4 +387,11 @@ func TestDo_AfterLostRelease(t *testing.T) {
 		}
 		l.waitKeys(t, 0)
 	})
+}
+
+// requireNotReleased requires the error of a Do whose work is done and whose release is late.
+func requireNotReleased(t *testing.T, reason, err error) {
+	t.Helper()
+	require.ErrorIs(t, err, concurrency.ErrNotReleased)
+	require.ErrorIs(t, err, reason)
 }

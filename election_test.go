@@ -284,7 +284,7 @@ func TestElection_Resign(t *testing.T) {
 		require.NoError(t, call.Wait(t))
 		b.leads(t, next, "next")
 		require.Empty(t, b.election.Key())
-		require.Zero(t, b.election.Rev())
+		require.Positive(t, b.election.Rev(), "of the last term")
 		require.Equal(t, concurrency.ErrElectionNotLeader, b.election.Proclaim(ctx, "v"))
 	})
 }
@@ -451,7 +451,8 @@ func TestElection_ConcurrentUse(t *testing.T) {
 	for i := range 8 {
 		wg.Go(func() {
 			for range 5 {
-				assert.NoError(t, b.election.Campaign(ctx, strconv.Itoa(i)))
+				// Another goroutine's Resign may withdraw the campaign.
+				assert.Contains(t, []error{nil, concurrency.ErrSessionExpired}, b.election.Campaign(ctx, strconv.Itoa(i)))
 				b.election.Key()
 				b.election.Rev()
 				b.election.Header()

@@ -50,6 +50,11 @@ var (
 	// handle holds no lock. It is the cause of [Mutex.Ctx] after a release.
 	ErrLockReleased = errors.New("mutex: lock has already been released")
 
+	// ErrNotReleased is wrapped by the error of [Mutex.Do], [Election.Lead] and similar methods when the
+	// work has succeeded and only the response to the release is missing. Do not run the work again. The error
+	// also wraps the reason, and the release continues in the background.
+	ErrNotReleased = errors.New("concurrency: the work is done, but the release was not confirmed")
+
 	// ErrHeld is returned by [Mutex.Do], [Election.Lead] and similar methods when this handle already holds
 	// the lock or leads, or another such call of it has not returned yet. Handles of [Semaphore], [RWMutex]
 	// and [MultiMutex] also return it when another goroutine has acquired the lock with the same handle.

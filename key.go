@@ -57,7 +57,7 @@ var readers = rule{kind: "~r/"}
 
 // permits is the rule for the permits of a semaphore, n at once. The bound prevents overflows. No server has
 // room for so many keys.
-func permits(n int) rule { return rule{kind: "~p/", limit: min(n, math.MaxInt32/2)} }
+func permits(n int) rule { return rule{kind: "~p/", limit: min(n, math.MaxInt32/4)} }
 
 // blocks reports whether a ticket does not own because of the tickets ahead, as far as they are known.
 func (r rule) blocks(prefix string, ahead []ticket) bool {
@@ -67,13 +67,14 @@ func (r rule) blocks(prefix string, ahead []ticket) bool {
 }
 
 const (
-	// maxFollowed is how many tickets ahead of its own a waiter knows at most, beside those that may own with it.
+	// maxFollowed is how many tickets ahead of its own a waiter knows at most. A waiter for a permit
+	// knows two more for each further permit.
 	maxFollowed = 16
 	// maxNear is how many tickets may be ahead of a waiter that follows the queue. Every release is an event for
-	// each such waiter, which takes about a sixth of the processor time of the release itself.
+	// each such waiter, which takes about a sixth of the CPU time of the release itself.
 	maxNear = 7
 	// nearHead is how many tickets are ahead of a waiter from farther back when it begins to follow the queue.
-	// While they hold the lock, there is time for two calls: to create the watch, and to read the queue.
+	// While they hold the lock, there is time for two requests: to create the watch, and to read the queue.
 	nearHead = 2
 )
 
@@ -87,7 +88,7 @@ func (r rule) followsQueue() bool { return !r.multi && r.includesOwnKey() }
 func (r rule) relevant(prefix string, ownKeys int) []keyRange {
 	end, newest := v3.GetPrefixRangeEnd(prefix), 1
 	if r.followsQueue() {
-		newest = max(r.limit, 1) + maxFollowed // one more than is followed shows whether there are others
+		newest = max(2*r.limit-1, 1) + maxFollowed // one more than is followed shows whether there are others
 	}
 	if r.includesOwnKey() {
 		return []keyRange{{prefix, end, ownKeys + newest}}
@@ -132,9 +133,9 @@ func reads(ranges []keyRange, rev int64) (ops []v3.Op) {
 }
 
 // keysOf returns the keys that each operation of a transaction has read.
-func keysOf(answers []*pb.ResponseOp) (read [][]*mvccpb.KeyValue) {
-	for _, answer := range answers {
-		read = append(read, answer.GetResponseRange().GetKvs())
+func keysOf(responses []*pb.ResponseOp) (read [][]*mvccpb.KeyValue) {
+	for _, resp := range responses {
+		read = append(read, resp.GetResponseRange().GetKvs())
 	}
 	return read
 }
@@ -147,6 +148,7 @@ type view struct {
 	mine     ticket
 	ahead    []ticket           // tickets ahead of mine, the newest first; the oldest of many are left out
 	complete bool               // no ticket that counts is left out
+	alone    bool               // a join has found mine, and no other key in the queue
 	header   *pb.ResponseHeader // of that revision
 }
 
@@ -164,14 +166,18 @@ func (v *view) add(ranges []keyRange, read [][]*mvccpb.KeyValue) {
 	slices.SortStableFunc(v.ahead, func(a, b ticket) int { return cmp.Compare(b.rev, a.rev) })
 }
 
-// near reports whether the waiter follows the queue. A waiter for one of several permits always does. Those
-// ahead of it leave in any order, so the end of no single ticket brings it near the head.
+// near reports whether the waiter follows the queue.
 func (v *view) near() bool {
-	return v.rule.limit > 1 || v.rule.followsQueue() && v.complete && len(v.ahead) <= maxNear
+	return v.rule.followsQueue() && v.complete && (len(v.ahead) <= maxNear || v.rule.limit > 1)
 }
 
 // owns reports whether mine owns.
 func (v *view) owns() bool { return v.complete && !v.rule.blocks(v.prefix, v.ahead) }
+
+// blockers returns tickets ahead that are enough to keep mine from owning.
+func (v *view) blockers() []ticket {
+	return slices.Clip(v.ahead[:min(len(v.ahead), max(v.rule.limit, 1))])
+}
 
 // directlyAhead returns the ticket directly ahead, or none.
 func (v *view) directlyAhead() (t ticket) {
@@ -195,8 +201,7 @@ func (v *view) toWatch() ticket {
 // If the view has all tickets ahead, no read is needed to know that mine owns. etcd guarantees that a watch
 // delivers all events since it began, in order, and the events of one revision together (etcd's documentation,
 // KV API guarantees, Watch APIs). New tickets are behind mine. So when enough tickets ahead were deleted for the
-// rule, and mine was not, mine owned at the revision of the last of these events. A view of a queue for permits
-// may leave out some tickets. It is stale when those that it has don't block mine any more.
+// rule, and mine was not, mine owned at the revision of the last of these events.
 //
 // There is no gap between the view and the watch in any of these cases:
 //
@@ -211,6 +216,12 @@ func (v *view) apply(resp v3.WatchResponse) (gone, stale bool) {
 	if resp.Canceled || resp.Created || !v.near() {
 		return false, watch.Missed(resp, v.header.Revision)
 	}
+	return v.remove(resp), false
+}
+
+// remove takes the tickets whose deletion the response reports out of the view. It reports whether
+// mine is among them.
+func (v *view) remove(resp v3.WatchResponse) (gone bool) {
 	rev := v.header.Revision
 	for _, ev := range resp.Events {
 		if ev.Kv.ModRevision <= rev {
@@ -219,107 +230,7 @@ func (v *view) apply(resp v3.WatchResponse) (gone, stale bool) {
 		key := string(ev.Kv.Key)
 		gone = gone || key == v.mine.key
 		v.ahead = slices.DeleteFunc(v.ahead, func(t ticket) bool { return t.key == key })
-		v.header = watch.HeaderAt(resp.Header, ev.Kv.ModRevision)
+		v.header = watch.HeaderOf(resp, ev.Kv.ModRevision)
 	}
-	return gone, !v.complete && !v.rule.blocks(v.prefix, v.ahead)
-}
-
-// join is the transaction by which a participant joins its queues. It puts the participant's keys and reads who is
-// ahead. If its conditions are not met, it reads the participant's own keys instead, and the queue where that
-// is of use. Repeating it is harmless, because the repetition finds the keys of the first one.
-type join struct {
-	leaseID    v3.LeaseID
-	key        string   // the first of own, by which the slot is known
-	own        []string // a key in each queue
-	prefix     string
-	rule       rule
-	relevant   []keyRange
-	absent     []v3.Cmp // the conditions: what must not exist
-	then, els  []v3.Op
-	value      string
-	onlyIfFree bool // the participant does not wait
-	setsValue  bool // a key that is found gets the value
-}
-
-// makeJoin returns a join that puts the keys if none of them exists.
-func makeJoin(own []string, prefix, value string, id v3.LeaseID, r rule, relevant []keyRange) join {
-	j := join{leaseID: id, key: own[0], own: own, prefix: prefix, rule: r, relevant: relevant, value: value}
-	for _, key := range own {
-		j.absent = append(j.absent, v3.Compare(v3.CreateRevision(key), "=", 0))
-		j.then = append(j.then, v3.OpPut(key, value, v3.WithLease(id)))
-		j.els = append(j.els, v3.OpGet(key))
-	}
-	j.then = append(j.then, reads(relevant, 0)...)
-	if r == (rule{}) { // the session may own by an earlier key, which then is the head
-		j.els = append(j.els, v3.OpGet(prefix, oldest...))
-	}
-	return j
-}
-
-// ifFree makes a join put its keys only if its queues have had no new ticket since the revision, not even one
-// of the session itself. 0 requires empty queues.
-func (j join) ifFree(since int64) join {
-	if !j.onlyIfFree && j.rule != (rule{}) {
-		j.els = append(slices.Clip(j.els), reads(j.relevant, 0)...)
-	}
-	var absent []v3.Cmp
-	if !j.rule.includesOwnKey() {
-		absent = append(absent, v3.Compare(v3.CreateRevision(j.key), "=", 0))
-	}
-	for _, p := range j.relevant {
-		absent = append(absent, p.older(since))
-	}
-	j.onlyIfFree, j.absent = true, absent
-	return j
-}
-
-// besideOthers returns the join that follows one which has found others at the revision, who leave room.
-//
-// For a reader the room is still there unless a writer has joined since. Permits are taken by many at the same
-// time, and no condition can count them. So the key is put in any case, and the answer shows who came first. A
-// participant who was too late deletes its key. Until then it counts as one who waits. So a full semaphore must
-// not be tried in this way: callers who try it all the time would keep each other from released permits.
-func (j join) besideOthers(since int64) join {
-	if j.rule.limit == 0 {
-		return j.ifFree(since)
-	}
-	j.absent = []v3.Cmp{v3.Compare(v3.CreateRevision(j.key), "=", 0)}
-	return j
-}
-
-// settingValue makes a join that finds the session's key give it the value.
-func (j join) settingValue() join {
-	j.setsValue = true
-	return j
-}
-
-// oldest selects the head of a queue.
-var oldest = append(v3.WithFirstCreate(), v3.WithKeysOnly())
-
-// joined returns the view after a join. Keys that were just put are the newest in their queues.
-//
-// If the session's key existed before, joined also returns that key. Then nothing is known of the tickets ahead,
-// unless mine is the head. If the conditions were not met and the key does not exist, the view has no ticket, and
-// all tickets that were read count as ahead.
-func (j join) joined(resp *v3.TxnResponse) (v view, found *mvccpb.KeyValue) {
-	v = view{rule: j.rule, prefix: j.prefix, header: resp.Header}
-	read := keysOf(resp.Responses)
-	if resp.Succeeded {
-		v.mine = ticket{j.key, resp.Header.Revision}
-		v.add(j.relevant, read[len(j.own):])
-		return v, nil
-	}
-	if kvs := slices.Concat(read[:len(j.own)]...); len(kvs) > 0 {
-		found = kvs[0]
-		v.mine = ticket{j.key, found.CreateRevision}
-	}
-	switch others := read[len(j.own):]; {
-	case found == nil:
-		v.mine.rev = math.MaxInt64 // behind all others
-		v.add(j.relevant, others)
-		v.mine = ticket{}
-	case j.rule == (rule{}):
-		v.complete = v.mine.firstOf(others[0])
-	}
-	return v, found
+	return gone
 }

@@ -256,26 +256,26 @@ func TestJoinTransaction(t *testing.T) {
 	require.Equal(t, q.newJoin("v"), q.newJoin("v"))
 
 	join := q.newJoin("v")
-	require.Equal(t, []v3.Cmp{v3.Compare(v3.CreateRevision("name/cafe"), "=", 0)}, join.absent)
-	put, read := join.then[0], join.then[1]
+	require.Equal(t, []v3.Cmp{v3.Compare(v3.CreateRevision("name/cafe"), "=", 0)}, join.conditions())
+	read, put := join.then()[0], join.then()[1]
 	require.True(t, put.IsPut())
 	require.Equal(t, "name/cafe", string(put.KeyBytes()))
 	require.Equal(t, "v", string(put.ValueBytes()))
 	require.True(t, read.IsGet())
 	require.False(t, read.IsSerializable())
-	own := join.els[0]
+	own := join.otherwise()[0]
 	require.True(t, own.IsGet(), "a join that finds the key writes nothing")
 	require.Equal(t, "name/cafe", string(own.KeyBytes()))
 	require.Empty(t, own.RangeBytes())
-	for _, op := range append(join.els[1:], read) {
+	for _, op := range append(join.otherwise()[1:], read) {
 		require.True(t, op.IsGet(), "a join that finds the key writes nothing")
 		require.True(t, op.IsKeysOnly())
 		require.Equal(t, "name/", string(op.KeyBytes()))
 		require.Equal(t, v3.GetPrefixRangeEnd("name/"), string(op.RangeBytes()))
 	}
 
-	try := join.ifFree(0)
-	require.Equal(t, []v3.Cmp{v3.Compare(v3.CreateRevision("name/"), "<", int64(1)).WithPrefix()}, try.absent)
-	require.Equal(t, join.then, try.then)
-	require.Equal(t, join.els, try.els)
+	try := join.ifFree()
+	require.Equal(t, []v3.Cmp{v3.Compare(v3.CreateRevision("name/"), "<", int64(1)).WithPrefix()}, try.conditions())
+	require.Equal(t, join.then(), try.then())
+	require.Equal(t, join.otherwise(), try.otherwise())
 }

@@ -31,8 +31,6 @@ type lease struct {
 	caller  retry.Caller // canceled with lost
 	clock   clock
 	renewal *keepalive.Renewal
-	slots   *slots // shared by all sessions on the lease
-	late    lateJoins
 	state   *clientState
 	kept    watch.Kept
 	trace   *tracing
@@ -44,8 +42,10 @@ type lease struct {
 
 // tasks is what is under way on a lease.
 type tasks struct {
-	work   sync.WaitGroup // in the background
-	closed bool           // no background work may be started any more
+	work     sync.WaitGroup  // in the background
+	closed   bool            // no background work may be started any more
+	workCtx  context.Context // of that work; nil before the first
+	stopWork context.CancelFunc
 
 	users  int         // the open session, calls and background work
 	detach func() bool // stops waiting for the end of the client
@@ -105,8 +105,8 @@ func (l *lease) finish(e endReason) {
 		l.setLost(e.cause)
 		l.caller.Cancel()
 	}
-	if e.cause == ErrClientClosed && l.slots != nil {
-		l.slots.closed.Store(true)
+	if e == clientClosed {
+		l.state.closed.Store(true)
 	}
 	if l.keepStreams && e != clientClosed {
 		l.state.keepStreams()
@@ -119,8 +119,10 @@ func (l *lease) finish(e endReason) {
 		close(l.done)
 		l.trace.ended(context.Cause(l.ctx))
 	}
-	if e.lost && l.trace != nil {
-		l.slots.traceLost(e.cause)
+	if e.lost {
+		l.trace.endHolds(e.cause, 0)
+	} else {
+		l.trace.endHolds(context.Cause(l.ctx), l.clock.ttl)
 	}
 }
 
@@ -211,6 +213,9 @@ func (l *lease) revoke(ctx context.Context) error {
 	l.mu.Unlock()
 	// The session owns nothing from here on, so others may acquire its locks.
 	l.finish(closed)
+	if l.stopWork != nil {
+		l.stopWork()
+	}
 	l.renewal.Wait()
 	l.work.Wait()
 	l.kept.Close()
@@ -242,7 +247,7 @@ func (l *lease) revoke(ctx context.Context) error {
 // background runs work on a goroutine for which [Session.Close] waits, and closes the channel when work has
 // returned. After Close it only closes the channel.
 //
-// The context of work ends with lost and not with the session, because keys that are left behind block others
+// The context of work is canceled only when the session or the client is closed, because keys that are left behind block others
 // for as long as the lease lives.
 func (l *lease) background(work func(ctx context.Context)) <-chan struct{} {
 	done := make(chan struct{})
@@ -252,11 +257,14 @@ func (l *lease) background(work func(ctx context.Context)) <-chan struct{} {
 		close(done)
 		return done
 	}
+	if l.workCtx == nil {
+		l.workCtx, l.stopWork = context.WithCancel(context.Background())
+	}
 	l.work.Go(func() {
 		defer close(done)
 		l.use()
 		defer l.unuse()
-		ctx, cancel := retry.Join(l.client.Ctx(), l.lost)
+		ctx, cancel := retry.Join(l.client.Ctx(), l.workCtx)
 		defer cancel()
 		work(ctx)
 	})

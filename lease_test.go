@@ -222,7 +222,7 @@ func TestSession_CleanUpLeavesTheLockOfAnEarlierCallAlone(t *testing.T) {
 	token, known := func() (int64, weak.Pointer[slots]) {
 		m := call()
 		require.NoError(t, m.Lock(ctx))
-		return m.Rev(), weak.Make(m.queue.lease().slots)
+		return m.Rev(), weak.Make(m.queue.slots())
 	}()
 	etcdtest.Eventually(t, func() bool {
 		runtime.GC()

@@ -2,10 +2,13 @@ package concurrency
 
 import (
 	"context"
-	"slices"
+	"fmt"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // MultiMutex holds several locks together: all of them or none. One transaction joins all their queues, so programs that
@@ -25,18 +28,19 @@ type MultiMutex struct{ ownership }
 
 // NewMultiMutex returns a handle of the locks with the given names. Their keys are below each name + "/", like those of a
 // [Mutex]. The servers limit the number of names: 64 by default, because each takes two of the 128 operations that a
-// transaction may have. NewMultiMutex makes no call. It panics if s is nil, if there are no names, or if a name is given
-// twice.
+// transaction may have. NewMultiMutex makes no request. A name that is given twice counts once. It panics if s is
+// nil or there are no names.
 func NewMultiMutex(s *Session, names ...string) *MultiMutex {
 	if len(names) == 0 {
-		panic("concurrency: a MultiMutex without names")
+		panic("concurrency: NewMultiMutex: no names")
 	}
 	var prefixes []string
-	for i, name := range names {
-		if slices.Contains(names[:i], name) {
-			panic("concurrency: a MultiMutex that has a name twice: " + name)
+	seen := make(map[string]bool, len(names))
+	for _, name := range names {
+		if !seen[name] {
+			seen[name] = true
+			prefixes = append(prefixes, name+"/")
 		}
-		prefixes = append(prefixes, name+"/")
 	}
 	q, further := newQueue(s, names[0]).numbered(rule{multi: true}), prefixes[1:]
 	q.further = &further
@@ -46,27 +50,22 @@ func NewMultiMutex(s *Session, names ...string) *MultiMutex {
 // Lock acquires all locks. It waits until nobody who came before is in any of their queues, and holds none of the locks
 // before it holds all. If it returns nil, all were held at the revision of [MultiMutex.Header].
 //
-// It returns the same errors as [Mutex.Lock], and rpctypes.ErrTooManyOps if there are more names than the servers allow.
-// If all locks are free, it makes one call. Waiting takes one watch for each name, and one call and one watch for each
+// It returns the same errors as [Mutex.Lock], and one that states the limit and wraps rpctypes.ErrTooManyOps if there
+// are more names than the servers allow.
+// If all locks are free, it makes one request. Waiting takes one watch for each name, and one request and one watch for each
 // participant that it waits for.
 func (m *MultiMutex) Lock(ctx context.Context) error {
-	_, err := m.lock(ctx)
-	return err
-}
-
-func (m *MultiMutex) lock(ctx context.Context) (*grant, error) {
-	return m.acquire(ctx, m.queue, m.queue.lockJoin())
+	return m.lock(ctx, m.queue, m.queue.lockJoin())
 }
 
 // TryLock acquires all locks if nobody holds or waits for any of them. Otherwise it returns [ErrLocked] and has written
-// no key. It makes one call. If the goroutine already holds the locks by this handle, TryLock succeeds, after two calls.
+// no key. It makes one request. If the goroutine already holds the locks by this handle, TryLock succeeds, after two requests.
 // Its other errors are those of [MultiMutex.Lock].
 func (m *MultiMutex) TryLock(ctx context.Context) error {
-	_, err := m.acquire(ctx, m.queue, m.queue.lockJoin().ifFree(0))
-	return err
+	return m.lock(ctx, m.queue, m.queue.lockJoin().ifFree())
 }
 
-// Unlock releases all locks, in one call. It returns [ErrLockReleased] if the handle does not hold them, and nil if they
+// Unlock releases all locks, in one request. It returns [ErrLockReleased] if the handle does not hold them, and nil if they
 // were lost. In the latter case it deletes the keys that remain. See [Mutex.Unlock].
 func (m *MultiMutex) Unlock(ctx context.Context) error { return m.unlock(ctx, m.queue) }
 
@@ -83,6 +82,7 @@ func (m *MultiMutex) IsOwner() []v3.Cmp {
 
 // Keys returns the keys in etcd by which this handle holds the locks, in the order of the names, or none if it does not
 // hold them. See [Mutex.Key].
+// Guard writes to etcd with IsOwner, and not with a comparison of the key and Rev.
 func (m *MultiMutex) Keys() []string {
 	t := m.ticket()
 	if t == (ticket{}) {
@@ -93,6 +93,7 @@ func (m *MultiMutex) Keys() []string {
 
 // Rev returns the create revision that all the keys have, or 0 if this handle does not hold the locks. For each of the
 // locks it increases with every change of the owner.
+// Guard writes to etcd with IsOwner, and not with a comparison of the key and Rev.
 func (m *MultiMutex) Rev() int64 { return m.ticket().rev }
 
 // Header returns the header of the response that proved the ownership when this handle last acquired the locks. It is nil
@@ -102,10 +103,22 @@ func (m *MultiMutex) Header() *pb.ResponseHeader {
 	return header
 }
 
-// Ctx returns a context that ends when this handle does not hold all locks any more. See [Mutex.Ctx].
+// Ctx returns a context that is canceled when this handle does not hold all locks any more. See [Mutex.Ctx].
 func (m *MultiMutex) Ctx() context.Context { return m.context() }
 
 // Do acquires all locks, calls work, and releases the locks. See [Mutex.Do].
 func (m *MultiMutex) Do(ctx context.Context, work func(context.Context) error) error {
-	return m.do(ctx, m.lock, work)
+	return m.do(ctx, m.queue, work)
+}
+
+// explainSize adds the limit to the error of a join that was refused for the number of its names.
+func (a *acquisition) explainSize(err error) error {
+	const defaultLimit = 64
+	names := len(a.txn.own)
+	tooLarge := err == rpctypes.ErrRequestTooLarge || status.Code(err) == codes.ResourceExhausted
+	if a.rule.multi && (err == rpctypes.ErrTooManyOps || tooLarge && names > defaultLimit) {
+		return fmt.Errorf("concurrency: MultiMutex has %d names; the limit is half of etcd's --max-txn-ops, %d by default: %w",
+			names, defaultLimit, err)
+	}
+	return err
 }

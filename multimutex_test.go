@@ -265,8 +265,8 @@ func TestMultiMutex_TooManyNames(t *testing.T) {
 		return nil
 	}))
 	m := concurrency.NewMultiMutex(l.session, names...)
-	require.Equal(t, rpctypes.ErrTooManyOps, m.Lock(ctx))
-	require.Equal(t, rpctypes.ErrTooManyOps, m.TryLock(ctx))
+	require.ErrorIs(t, m.Lock(ctx), rpctypes.ErrTooManyOps)
+	require.ErrorIs(t, m.TryLock(ctx), rpctypes.ErrTooManyOps)
 	l.waitKeys(t, 0)
 }
 
@@ -294,7 +294,10 @@ func TestMultiMutex_Names(t *testing.T) {
 	t.Parallel()
 	l := newLockTest(t)
 	requireOurPanic(t, func() { l.multi() })
-	requireOurPanic(t, func() { l.multi("a", "b", "a") })
+	twice := l.multi("x", "y", "x")
+	require.NoError(t, twice.Lock(t.Context()))
+	require.Len(t, twice.Keys(), 2)
+	require.NoError(t, twice.Unlock(t.Context()))
 	m := l.multi("a")
 	require.NoError(t, m.Lock(t.Context()), "one name is enough")
 	require.NoError(t, m.Lock(t.Context()))

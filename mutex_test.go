@@ -17,7 +17,7 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
 )
 
-// A service may have one session, and a handle for each request. No request takes the lock from another one.
+// Any Unlock frees the lock, so a handle that the program has dropped does not keep it.
 func TestMutex_HandlesShareTheLock(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
@@ -32,8 +32,9 @@ func TestMutex_HandlesShareTheLock(t *testing.T) {
 	require.NoError(t, l.mutex.Unlock(ctx))
 	require.Equal(t, concurrency.ErrLockReleased, cause(t, first))
 	require.Equal(t, concurrency.ErrLockReleased, l.mutex.Unlock(ctx))
-	require.NoError(t, held.Err())
-	require.True(t, l.owns(t, second))
+	l.waitKeys(t, 0)
+	require.Equal(t, concurrency.ErrKeyDeleted, cause(t, held))
+	require.False(t, l.owns(t, second))
 	require.NoError(t, second.Unlock(ctx))
 	l.waitKeys(t, 0)
 }

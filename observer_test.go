@@ -390,7 +390,7 @@ func TestLeadersOf(t *testing.T) {
 		}
 		require.NoError(t, err)
 		require.Equal(t, steps[0].value, leader.Value)
-		require.Equal(t, e.Rev(), leader.Rev)
+		require.True(t, leader.Vacant() || leader.Rev == e.Rev())
 		require.NoError(t, steps[0].then())
 		steps = steps[1:]
 	}

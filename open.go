@@ -20,13 +20,13 @@ import (
 func seconds(n int64) time.Duration { return time.Duration(n) * time.Second }
 
 // openLease has a lease granted or takes over the one in o, and keeps it alive.
-func openLease(ctx context.Context, client *v3.Client, o sessionOptions) (*lease, error) {
+func openLease(ctx context.Context, client *v3.Client, o sessionOptions, trace *tracing) (*lease, error) {
 	asked := seconds(min(int64(o.ttl), math.MaxInt32)) // bounded, so that it can't overflow
 	if o.margin < 0 || o.leaseID == v3.NoLease && o.margin >= asked {
 		return nil, marginError(o.margin, asked)
 	}
 	// Everything that finish uses is set before the first renewal, whose answer may end the session.
-	l := &lease{client: client, state: stateOf(client), id: o.leaseID, parent: o.ctx, trace: newTracing(o.trace, o.leaseID)}
+	l := &lease{client: client, state: stateOf(client), id: o.leaseID, parent: o.ctx, trace: trace}
 	l.keepStreams = l.state.conn.StreamsMayLogIn()
 	l.done = make(chan struct{})
 	l.clock.ttl, l.clock.margin = asked, o.margin
@@ -49,6 +49,11 @@ func openLease(ctx context.Context, client *v3.Client, o sessionOptions) (*lease
 		l.end(err)
 		return nil, err
 	}
+	l.mu.Lock()
+	if l.lost.Err() == nil { // or a renewal has ended the session already
+		l.trace.opened(l.clock.until())
+	}
+	l.mu.Unlock()
 	l.clock.start(l.expire)
 	l.use()
 	releaseWatches := l.state.watches.Retain()
@@ -106,7 +111,6 @@ func (l *lease) open(ctx context.Context, ttl int64, asked time.Duration) error 
 
 // setID sets what depends on the ID, which a lease gets only when it is granted.
 func (l *lease) setID() {
-	l.slots = l.state.slotsOf(l.id)
 	if l.trace != nil {
 		l.trace.lease = l.id
 	}

@@ -23,7 +23,7 @@ func TestCtx_NotHeld(t *testing.T) {
 			require.Error(t, h.Ctx().Err(), when)
 			require.Equal(t, h.released, context.Cause(h.Ctx()), when)
 			require.Empty(t, h.Key(), when)
-			require.Zero(t, h.Rev(), when)
+			requireNoRev(t, h)
 			require.False(t, l.isTrue(t, h.owns()), when)
 		}
 		has("before the first time")
@@ -173,7 +173,7 @@ func TestCtx_KeyPutAgain(t *testing.T) {
 		held := l.faults.Hold(fault.Watch, 2)
 		ctx := h.Ctx()
 		requireClosed(t, broken.Reached(), "the watch")
-		look := l.faults.Hold(fault.Get, 1)
+		look := l.faults.Hold(fault.Txn, 1)
 		broken.Open()
 		requireClosed(t, look.Reached(), "it looks again")
 		l.delete(t, h.Key())
@@ -408,6 +408,7 @@ func TestCtx_PermissionDenied(t *testing.T) {
 		ctx := l.mutex.Ctx()
 		requireClosed(t, watch.Reached(), "the watch")
 		l.deny(fault.Get)
+		l.deny(fault.Txn)
 		watch.Open()
 		require.Equal(t, rpctypes.ErrPermissionDenied, cause(t, ctx))
 	})
@@ -447,7 +448,7 @@ func TestHandle_ReportsLoss(t *testing.T) {
 				guard := h.owns()
 				lose(t, l, h)
 				require.Empty(t, h.Key())
-				require.Zero(t, h.Rev())
+				requireNoRev(t, h)
 				require.NotEqual(t, guard, h.owns())
 				resp, err := l.outside.Txn(t.Context()).If(h.owns()).Commit()
 				require.NoError(t, err)
@@ -471,7 +472,7 @@ func TestHandle_ReportsLoss(t *testing.T) {
 			revoke(t, l.outside, l.session)
 			requireClosed(t, l.session.Done(), "the session")
 			require.Empty(t, h.Key())
-			require.Zero(t, h.Rev())
+			requireNoRev(t, h)
 			requireExpired(t, h.during(t.Context(), mustNotRun(t)))
 			require.NoError(t, h.giveBack(t.Context()))
 		})
@@ -492,4 +493,12 @@ func TestHandle_StaysLostAfterClientClose(t *testing.T) {
 		require.Equal(t, concurrency.ErrElectionNotLeader, e.Proclaim(t.Context(), "value"))
 	}
 	require.Equal(t, context.Canceled, l.mutex.Do(t.Context(), mustNotRun(t)))
+}
+
+// requireNoRev checks a handle that owns nothing. An Election keeps the revision of its last term.
+func requireNoRev(t *testing.T, h holder) {
+	t.Helper()
+	if _, election := h.accessors.(*concurrency.Election); !election {
+		require.Zero(t, h.Rev())
+	}
 }

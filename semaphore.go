@@ -2,6 +2,7 @@ package concurrency
 
 import (
 	"context"
+	"fmt"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	v3 "go.etcd.io/etcd/client/v3"
@@ -10,6 +11,9 @@ import (
 // Semaphore limits how many participants hold a permit at the same time. They get permits in the order in which they
 // asked for them. Each handle holds one permit at most, so a program that needs several has several handles. Handles of
 // one session are independent: none can release the permit of another.
+//
+// Unlike with golang.org/x/sync/semaphore, acquiring a handle again takes nothing more: a loop that calls Acquire on one
+// handle and starts a job runs any number of jobs on one permit. Use [Locks] with [Permits] for that.
 //
 // etcd does not store the number of permits. A participant gets its permit when fewer than that number are ahead of it,
 // so all participants should pass the same number to [NewSemaphore]. If the number changes, participants with the smaller
@@ -23,12 +27,12 @@ import (
 type Semaphore struct{ ownership }
 
 // NewSemaphore returns a handle of the semaphore with the name pfx and n permits. Its keys are below pfx + "/", where no
-// other keys are allowed. A foreign key there, such as that of a lock with a longer name, counts as a Mutex that holds
-// the whole semaphore. Below pfx + "/~p/" it counts as one permit. NewSemaphore makes no call. It panics if s is nil or n
+// other keys are allowed. A foreign key there, such as the key of a lock with a longer name, counts as a Mutex that holds
+// the whole semaphore. Below pfx + "/~p/" it counts as one permit. NewSemaphore makes no request. It panics if s is nil or n
 // is less than 1.
 func NewSemaphore(s *Session, pfx string, n int) *Semaphore {
 	if n < 1 {
-		panic("concurrency: a semaphore with fewer than one permit")
+		panic(fmt.Sprintf("concurrency: NewSemaphore: n must be positive, got %d", n))
 	}
 	return &Semaphore{ownership{queue: newQueue(s, pfx).numbered(permits(n)), released: ErrLockReleased, exclusive: true}}
 }
@@ -36,30 +40,24 @@ func NewSemaphore(s *Session, pfx string, n int) *Semaphore {
 // Acquire acquires a permit. It waits until fewer than n of the participants that came before hold a permit or wait for
 // one. If the goroutine already holds the permit of this handle, Acquire succeeds.
 //
-// It returns the same errors as [Mutex.Lock]. If a permit is free, it makes one call. Waiting costs what it does for a
-// Mutex.
+// It returns the same errors as [Mutex.Lock]. If a permit is free, it makes one request. A waiter receives a few events
+// for each of the n permits, however long the queue is.
 func (s *Semaphore) Acquire(ctx context.Context) error {
-	_, err := s.take(ctx)
-	return err
-}
-
-func (s *Semaphore) take(ctx context.Context) (*grant, error) {
-	return s.acquire(ctx, s.queue, s.queue.lockJoin())
+	return s.lock(ctx, s.queue, s.queue.lockJoin())
 }
 
 // TryAcquire acquires a permit if one is free and nobody waits. Otherwise it returns [ErrLocked]. If the goroutine
 // already holds the permit of this handle, TryAcquire succeeds.
 //
-// It makes one call if all permits are free or none is, and two otherwise. If others acquire the last permits between the
+// It makes one request if all permits are free or none is, and two otherwise. If others acquire the last permits between the
 // two, it deletes its key with a third. Until then the key counts as a participant that waits, and another TryAcquire may
 // miss a permit that is released at that moment. In all other cases a TryAcquire that fails has written no key. Its other
 // errors are those of [Mutex.Lock].
 func (s *Semaphore) TryAcquire(ctx context.Context) error {
-	_, err := s.acquire(ctx, s.queue, s.queue.lockJoin().ifFree(0))
-	return err
+	return s.lock(ctx, s.queue, s.queue.lockJoin().ifFree())
 }
 
-// Release releases the permit of this handle, in one call. It returns [ErrLockReleased] if the handle holds none, and nil
+// Release releases the permit of this handle, in one request. It returns [ErrLockReleased] if the handle holds none, and nil
 // if the permit was lost. See [Mutex.Unlock].
 func (s *Semaphore) Release(ctx context.Context) error { return s.unlock(ctx, s.queue) }
 
@@ -68,10 +66,12 @@ func (s *Semaphore) Release(ctx context.Context) error { return s.unlock(ctx, s.
 func (s *Semaphore) IsOwner() v3.Cmp { return s.isOwner() }
 
 // Key returns the key in etcd of the permit that this handle holds, or "" if it holds none. See [Mutex.Key].
+// Guard writes to etcd with IsOwner, and not with a comparison of the key and Rev.
 func (s *Semaphore) Key() string { return s.ticket().key }
 
 // Rev returns the create revision of [Semaphore.Key], or 0 if this handle holds no permit. It increases with every permit
 // that is asked for.
+// Guard writes to etcd with IsOwner, and not with a comparison of the key and Rev.
 func (s *Semaphore) Rev() int64 { return s.ticket().rev }
 
 // Header returns the header of the response that proved the permit when this handle last acquired it. It is nil before
@@ -81,10 +81,10 @@ func (s *Semaphore) Header() *pb.ResponseHeader {
 	return header
 }
 
-// Ctx returns a context that ends when this handle does not hold its permit any more. See [Mutex.Ctx].
+// Ctx returns a context that is canceled when this handle does not hold its permit any more. See [Mutex.Ctx].
 func (s *Semaphore) Ctx() context.Context { return s.context() }
 
 // Do acquires a permit as [Semaphore.Acquire] does, calls work, and releases the permit. See [Mutex.Do].
 func (s *Semaphore) Do(ctx context.Context, work func(context.Context) error) error {
-	return s.do(ctx, s.take, work)
+	return s.do(ctx, s.queue, work)
 }

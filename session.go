@@ -24,6 +24,8 @@ type Session struct {
 	lease  *lease
 
 	identity string // the value of the keys of its locks
+	slots    *slots // shared by all sessions on the lease
+	late     *lateJoins
 }
 
 // SessionOption configures [NewSession].
@@ -155,7 +157,8 @@ func open(ctx context.Context, client *v3.Client, o sessionOptions) (*Session, e
 	}
 	bound, cancel := retry.UntilClosed(ctx, client)
 	defer cancel()
-	l, err := openLease(bound, client, o)
+	trace := newTracing(o.trace, o.leaseID)
+	l, err := openLease(bound, client, o, trace)
 	switch {
 	case err == nil:
 	case ctx.Err() != nil:
@@ -163,9 +166,13 @@ func open(ctx context.Context, client *v3.Client, o sessionOptions) (*Session, e
 	case client.Ctx().Err() != nil:
 		return nil, context.Canceled
 	default:
+		trace.openFailed(err)
 		return nil, err
 	}
-	return &Session{client: client, id: l.id, ctx: l.ctx, done: l.done, lease: l, identity: o.identity}, nil
+	return &Session{
+		client: client, id: l.id, ctx: l.ctx, done: l.done, lease: l,
+		identity: o.identity, slots: l.state.slotsOf(l.id), late: &lateJoins{},
+	}, nil
 }
 
 // Client returns the client that the session was opened with.

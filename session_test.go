@@ -300,7 +300,7 @@ func TestSession_ZeroHandles(t *testing.T) {
 		"Observe":  func() { e.Observe(ctx) },
 		"Session":  func() { e.Session() },
 	} {
-		require.PanicsWithValue(t, "concurrency: a lock or an election that its constructor did not return", call, what)
+		require.PanicsWithValue(t, "concurrency: use of uninitialized lock or election; create it with its New function", call, what)
 	}
 	// As upstream's do.
 	require.Equal(t, concurrency.ErrLockReleased, m.Unlock(ctx))
@@ -499,7 +499,7 @@ func TestSession_SessionHasEndedWhenAnErrorSaysSo(t *testing.T) {
 			t.Parallel()
 			l := newLockTest(t)
 			l.faults.Hold(fault.Watch, 1)
-			require.Equal(t, concurrency.ErrSessionExpired, kind(l.session, l.name).during(t.Context(), func(context.Context) error {
+			require.Equal(t, concurrency.ErrKeyDeleted, kind(l.session, l.name).during(t.Context(), func(context.Context) error {
 				revoke(t, l.outside, l.session)
 				return nil
 			}))

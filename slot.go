@@ -1,10 +1,11 @@
 package concurrency
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"example.com/etcd/concurrency/internal/weakmap"
 )
@@ -16,93 +17,65 @@ import (
 //   - A ticket that was granted is only deleted by a release.
 //   - A ticket with which a handle waits is not deleted. When the last of these handles fails, a clean-up deletes it.
 //   - The deletion of a ticket is decided before the call. From then on the ticket is not granted, however late the call
-//     is carried out.
+//     is applied.
 //
-// Each decision is one function, called under the mutex of the slots.
+// The methods of a slot are called under the mutex of the slots.
 type slot struct {
-	waiting  int    // acquisitions under way that may wait with the ticket
-	users    int    // all acquisitions under way; the slot is kept for them, because what they have read may be outdated
+	waiting  int    // acquisitions in progress that may wait with the ticket
+	users    int    // all acquisitions in progress; the slot is kept for them, because what they have read may be outdated
 	granted  *grant // the newest; nil if there is none
 	deleting int64  // create revision of the newest ticket whose deletion was decided
 	orphaned bool   // a failed call may have left a ticket that no handle wants
-	cleanups int    // under way, see [queue.clean]
+	cleanups int    // in progress, see [queue.clean]
 }
 
-// grant is a ticket that was granted. All handles that were granted the ticket share it.
+// grant is a ticket that was granted. It is deleted when the last of its holds is released.
 type grant struct {
 	ticket
-	holders int             // handles that have to release it; guarded by the mutex of the slots
-	over    context.Context // ends when the ticket is being deleted, or was found deleted
+	over    context.Context // canceled when the ticket is being deleted, or was found deleted
 	setOver context.CancelFunc
-	trace   *ownershipTrace // nil without a trace
-	claimed bool            // by [ResumeMutex] or [ResumeElection], and not proved
+
+	// Guarded by the mutex of the slots:
+	holds   []*hold
+	claimed bool // by [ResumeMutex] or [ResumeElection], and not proved
+}
+
+// hold is one reason to keep a grant. All plain calls of Lock, TryLock and Campaign share one hold,
+// because programs that were written for upstream drop handles and expect any Unlock to free the
+// lock. Each Do and each LocalMutex has a hold of its own.
+type hold struct {
+	*grant
+	plain bool
+	trace *lockTrace // guarded by the mutex of the slots
+}
+
+// plainHold returns the hold that plain handles share, or nil.
+func (g *grant) plainHold() *hold {
+	for _, h := range g.holds {
+		if h.plain {
+			return h
+		}
+	}
+	return nil
+}
+
+func (g *grant) addHold(plain bool, trace *lockTrace) *hold {
+	h := &hold{g, plain, trace}
+	g.holds = append(g.holds, h)
+	return h
+}
+
+// traceLost reports the loss of the holds that were not released.
+func (g *grant) traceLost(cause error) {
+	for _, h := range g.holds {
+		h.trace.lost(cause)
+	}
 }
 
 func newGrant(t ticket) *grant {
 	g := &grant{ticket: t}
 	g.over, g.setOver = context.WithCancel(context.Background())
 	return g
-}
-
-// slots are those of one lease on one client.
-type slots struct {
-	client *clientState // finds the slots of a lease; kept alive, so that there are no others for this lease
-	closed atomic.Bool  // the client was closed, so the handles can't release anything any more
-
-	mu    sync.Mutex // guards the fields below and all slots; never held across a call
-	of    map[string]*slot
-	local weakmap.Map[string, localQueue] // of the LocalMutexes, by key
-}
-
-// at calls f with the slot of the key, under the mutex. f must not make calls. An unused slot is forgotten.
-func (s *slots) at(key string, f func(*slot)) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	p := s.of[key]
-	if p == nil {
-		p = &slot{}
-		s.of[key] = p
-	}
-	f(p)
-	if p.idle() {
-		delete(s.of, key)
-	}
-}
-
-// localQueue returns the queue that all LocalMutexes with the key share.
-func (s *slots) localQueue(key string) *localQueue {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.local.Get(key, func() *localQueue { return &localQueue{} })
-}
-
-// uses reports whether a handle holds the key or acquires it, or another key with the same number if it has one.
-func (s *slots) uses(key, number string) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	switch {
-	case s.closed.Load():
-		return false
-	case s.of[key] != nil || number == "":
-		return s.of[key] != nil
-	}
-	for other := range s.of {
-		if strings.HasSuffix(other, number) {
-			return true
-		}
-	}
-	return false
-}
-
-// traceLost reports to the traces that everything granted on the lease is lost.
-func (s *slots) traceLost(cause error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, p := range s.of {
-		if p.granted != nil {
-			p.granted.trace.lose(cause)
-		}
-	}
 }
 
 func (s *slot) idle() bool {
@@ -117,26 +90,26 @@ func (s *slot) grant(t ticket) *grant {
 	case s.isDeleting(t) || s.granted != nil && s.granted.rev > t.rev && !s.granted.claimed:
 		return nil
 	case s.granted == nil || s.granted.rev != t.rev:
-		if g := s.granted; g != nil {
-			// If a release is under way, it reports what became of the ticket. Otherwise the loss is noticed here.
-			if g.over.Err() == nil {
-				g.trace.lose(ErrKeyDeleted)
-			}
-			s.forget(g.rev)
-		}
+		s.supersede()
 		s.granted = newGrant(t)
 	}
 	return s.granted
 }
 
-// release takes one holder from g. It decides the deletion, and returns true, if no other handle holds g.
-func (s *slot) release(g *grant) bool {
-	if g.holders > 1 && g.over.Err() == nil {
-		g.holders--
-		return false
+// supersede forgets the grant, because a join has shown that its ticket is gone.
+func (s *slot) supersede() {
+	if g := s.granted; g != nil {
+		g.traceLost(ErrKeyDeleted)
+		s.forget(g)
 	}
-	s.markDeleting(g.ticket)
-	return true
+}
+
+// newest returns the create revision of the newest ticket that the slot knows, or 0.
+func (s *slot) newest() int64 {
+	if s.granted == nil {
+		return s.deleting
+	}
+	return max(s.deleting, s.granted.rev)
 }
 
 // isDeleting reports whether the deletion of t was decided.
@@ -163,10 +136,10 @@ func (s *slot) markDeletingIfUnwanted(t ticket) bool {
 	return s.isDeleting(t)
 }
 
-// forget is called when the tickets up to the revision are gone, or left to a clean-up.
-func (s *slot) forget(rev int64) {
-	if s.granted != nil && s.granted.rev <= rev {
-		s.granted.setOver()
+// forget is called when the ticket of g is gone, or left to a clean-up.
+func (s *slot) forget(g *grant) {
+	g.setOver()
+	if s.granted == g {
 		s.granted = nil
 	}
 }
@@ -194,4 +167,219 @@ func (s *slot) endCleanup(err error) bool {
 	}
 	s.cleanups--
 	return true
+}
+
+// slots are those of one lease on one client.
+type slots struct {
+	client *clientState // finds the slots of a lease; kept alive, so that there are no others for this lease
+
+	mu    sync.Mutex // guards the fields below and all slots; never held across a request
+	of    map[string]*slot
+	local weakmap.Map[string, localQueue] // of the LocalMutexes, by key
+}
+
+// at calls f with the slot of the key, under the mutex. f must not make requests. An unused slot is forgotten.
+func (s *slots) at(key string, f func(*slot)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	p := s.of[key]
+	if p == nil {
+		p = &slot{}
+		s.of[key] = p
+	}
+	f(p)
+	if p.idle() {
+		delete(s.of, key)
+	}
+}
+
+// localQueue returns the queue that all LocalMutexes with the key share.
+func (s *slots) localQueue(key string) *localQueue {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.local.Get(key, func() *localQueue { return &localQueue{} })
+}
+
+// uses reports whether a handle holds the key or acquires it, or another key with the same number if it has one.
+func (s *slots) uses(key, number string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.of[key] != nil || number == "" {
+		return s.of[key] != nil
+	}
+	for other := range s.of {
+		if strings.HasSuffix(other, number) {
+			return true
+		}
+	}
+	return false
+}
+
+// enter is called when an acquisition begins. One that does not wait needs no ticket that is not
+// granted at once, so a clean-up may delete such a ticket.
+func (s *slots) enter(key string, waits bool) {
+	s.at(key, func(p *slot) {
+		p.users++
+		if waits {
+			p.waiting++
+		}
+	})
+}
+
+// exit is called when an acquisition has ended, and may have left its ticket. It reports whether
+// the caller has to start a clean-up.
+func (s *slots) exit(key string, waits, leftTicket bool) (clean bool) {
+	s.at(key, func(p *slot) {
+		p.users--
+		if waits {
+			p.waiting--
+		}
+		p.orphaned = p.orphaned || leftTicket
+		clean = p.beginCleanup()
+	})
+	return clean
+}
+
+// markOrphaned notes that a join without a response may have left a ticket.
+func (s *slots) markOrphaned(key string) { s.at(key, func(p *slot) { p.orphaned = true }) }
+
+func (s *slots) isDeleting(t ticket) (deleting bool) {
+	s.at(t.key, func(p *slot) { deleting = p.isDeleting(t) })
+	return deleting
+}
+
+func (s *slots) newest(key string) (rev int64) {
+	s.at(key, func(p *slot) { rev = p.newest() })
+	return rev
+}
+
+// rewind forgets the tickets up to the revision, which the store has lost in a restore.
+func (s *slots) rewind(key string, rev int64) {
+	s.at(key, func(p *slot) {
+		if p.newest() == rev { // unless another handle was faster
+			p.supersede()
+			p.deleting = 0
+		}
+	})
+}
+
+// discard decides the deletion of a ticket that is gone from one of its queues.
+func (s *slots) discard(t ticket) {
+	s.at(t.key, func(p *slot) {
+		p.markDeleting(t)
+		if p.granted != nil && p.granted.rev <= t.rev {
+			p.supersede()
+		}
+	})
+}
+
+// hold grants t, which a view has proved to own, to the acquisition. It returns nil if t is gone.
+// current is the hold that the handle has already, if any: a handle counts once.
+func (s *slots) hold(t ticket, a *acquisition, current *hold) (h *hold) {
+	s.at(t.key, func(p *slot) {
+		g := p.grant(t)
+		if g == nil {
+			return
+		}
+		g.claimed = false
+		if slices.Contains(g.holds, current) {
+			h = current
+		} else if a.plain {
+			h = g.plainHold()
+		}
+		if h == nil {
+			h = g.addHold(a.plain, nil)
+		}
+		if h.trace == nil {
+			h.trace = a.trace
+			a.trace.acquired(a.lease(), t)
+		} else {
+			a.trace.reacquired(t)
+		}
+	})
+	return h
+}
+
+// claim returns a hold of t for a resumed handle, which stands for the one that has acquired t. It
+// returns nil if this process has decided the deletion.
+func (s *slots) claim(t ticket) (h *hold) {
+	s.at(t.key, func(p *slot) {
+		switch g := p.grant(t); {
+		case g == nil:
+		case len(g.holds) == 0:
+			g.claimed = true
+			h = g.addHold(true, nil)
+		default:
+			h = cmp.Or(g.plainHold(), g.holds[0])
+		}
+	})
+	return h
+}
+
+// passOn gives the hold to the acquisition with the trace.
+func (s *slots) passOn(h *hold, l *lease, trace *lockTrace) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	h.trace = trace
+	trace.acquired(l, h.ticket)
+}
+
+// release ends the hold, or all holds of its grant, and returns the trace to which the result is to
+// be reported. It also reports whether the caller has to delete the ticket, and call released.
+func (s *slots) release(h *hold, all bool) (trace *lockTrace, last bool) {
+	s.at(h.key, func(p *slot) {
+		g := h.grant
+		if h.plain {
+			h = cmp.Or(g.plainHold(), h)
+		}
+		trace = h.trace
+		g.holds = slices.DeleteFunc(g.holds, func(other *hold) bool { return other == h })
+		switch {
+		case g.over.Err() != nil:
+			last = true
+		case all || len(g.holds) == 0:
+			last = true
+			p.markDeleting(g.ticket)
+			g.traceLost(ErrKeyDeleted)
+		}
+	})
+	return trace, last
+}
+
+// released ends the deletion of a grant. If it has failed, the caller has to start a clean-up.
+func (s *slots) released(g *grant, failed bool) {
+	s.at(g.key, func(p *slot) {
+		p.forget(g)
+		if failed {
+			p.cleanups++
+		}
+	})
+}
+
+func (s *slots) forget(g *grant) { s.at(g.key, func(p *slot) { p.forget(g) }) }
+
+func (s *slots) traceLost(g *grant, cause error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	g.traceLost(cause)
+}
+
+func (s *slots) markDeletingIfUnwanted(t ticket) (unwanted bool) {
+	s.at(t.key, func(p *slot) { unwanted = p.markDeletingIfUnwanted(t) })
+	return unwanted
+}
+
+// beginCleanupOf reports whether no handle wants t, so that the caller has to start a clean-up.
+func (s *slots) beginCleanupOf(t ticket) (clean bool) {
+	s.at(t.key, func(p *slot) {
+		if clean = p.markDeletingIfUnwanted(t); clean {
+			p.cleanups++
+		}
+	})
+	return clean
+}
+
+func (s *slots) endCleanup(key string, err error) (over bool) {
+	s.at(key, func(p *slot) { over = p.endCleanup(err) })
+	return over
 }

@@ -52,6 +52,12 @@ type slotModel struct {
 
 func (m *slotModel) at(f func(s *slot)) { m.slots.at("name/1", f) }
 
+func forgetUpTo(s *slot, rev int64) {
+	if s.granted != nil && s.granted.rev <= rev {
+		s.forget(s.granted)
+	}
+}
+
 func (m *slotModel) ticket() ticket { return ticket{"name/1", m.rev} }
 
 // granted reports whether a handle owns by the newest ticket.
@@ -83,7 +89,7 @@ func (m *slotModel) step(random *rand.Rand) {
 		}
 	case 5: // another client deletes the key, and a handle notices
 		m.gone[m.rev] = true
-		m.at(func(s *slot) { s.forget(m.rev) })
+		m.at(func(s *slot) { forgetUpTo(s, m.rev) })
 	case 6: // the session gets another ticket
 		if m.gone[m.rev] && m.waiting > 0 {
 			m.rev++
@@ -118,7 +124,7 @@ func (m *slotModel) grant() {
 
 func (m *slotModel) released(failed bool) {
 	m.at(func(s *slot) {
-		if s.forget(m.releasing); failed {
+		if forgetUpTo(s, m.releasing); failed {
 			s.cleanups++
 		}
 	})
@@ -179,7 +185,7 @@ func (m *slotModel) end() {
 	for m.cleanups > 0 {
 		m.clean(false)
 	}
-	m.at(func(s *slot) { s.forget(m.rev) })
+	m.at(func(s *slot) { forgetUpTo(s, m.rev) })
 	require.Empty(m.tb, m.slots.of, "5")
 }
 
@@ -208,18 +214,6 @@ func TestNoOlderTicketIsGranted(t *testing.T) {
 	require.True(t, first.over.Err() != nil)
 	require.False(t, second.over.Err() != nil)
 	require.Nil(t, s.grant(ticket{"name/1", 5}))
-}
-
-// Of two acquisitions of one handle, the one that was granted the older ticket may come last.
-func TestAnOwnershipKeepsTheNewestGrant(t *testing.T) {
-	o := &ownership{}
-	older, newer := newGrant(ticket{"name/1", 5}), newGrant(ticket{"name/1", 7})
-	o.take(newer, nil)
-	o.take(older, nil)
-	require.Same(t, newer, o.held)
-	newer.setOver()
-	o.take(older, nil)
-	require.Same(t, older, o.held)
 }
 
 // The release of an old ticket, which may come late, takes nothing back.
@@ -269,22 +263,22 @@ func TestOwnershipContextsLookAtTheClock(t *testing.T) {
 			l.lost, l.setLost = context.WithCancelCause(t.Context())
 			l.clock.deadline, l.clock.timer = time.Now().Add(time.Hour), time.NewTimer(time.Hour)
 			l.closed = true // nothing watches
-			o := &ownership{queue: newQueue(&Session{ctx: l.ctx, lease: l}, "name"), released: ErrLockReleased}
-			acquire := func(context.Context) (*grant, error) {
-				o.held = newGrant(ticket{"name/1", 1})
+			l.caller.Client, l.caller.Patience = l.state.conn, time.Hour
+			o := &ownership{queue: newQueue(&Session{ctx: l.ctx, lease: l, slots: &slots{of: map[string]*slot{}}}, "name"), released: ErrLockReleased}
+			acquire := func(context.Context) (*hold, error) {
+				o.resume("name/1", 1)
 				return o.held, nil
 			}
-			l.slots = &slots{of: map[string]*slot{}}
-			_ = o.do(t.Context(), acquire, func(work context.Context) error {
+			_ = o.doWith(t.Context(), acquire, func(work context.Context) error {
 				owned := o.context()
 				require.NoError(t, owned.Err())
 				require.NoError(t, work.Err())
-				end(l, o.held)
+				end(l, o.held.grant)
 				require.Error(t, work.Err())
 				require.ErrorIs(t, context.Cause(work), ErrSessionExpired)
 				require.Error(t, owned.Err())
 				require.ErrorIs(t, context.Cause(owned), ErrSessionExpired)
-				l.setLost(nil) // so that the release makes no call
+				l.finish(leaseGone) // so that the release makes no call
 				return nil
 			})
 		})

@@ -23,21 +23,28 @@ import (
 // waits for the hook.
 //
 // If a hook panics, the call panics to which the event belongs, and a lock that it has just acquired is
-// released. The panic of a hook whose event belongs to no call, such as Lost, ends the program. While 1024
-// events are waiting for a slow hook, further ones are dropped, except Lost and Ended.
+// released. The panic of a hook whose event belongs to no call, such as Lost, ends the program. While hooks
+// are more than 1024 events and a second behind, new acquisitions and other events go unreported, except
+// Lost, Opened and Ended.
 type Trace struct {
+	// Requested is called when a call begins to acquire a lock or to campaign, before it waits for
+	// other goroutines or sends a request. One call of Acquired, Reacquired or GaveUp follows.
+	Requested func(LineEvent)
 	// Joined is called when a session has joined the queue of a lock or an election, or has found that it
 	// is in the queue already.
 	Joined func(LineEvent)
 	// Waiting is called when a session has to wait for the key directly ahead, and again when another
-	// key is directly ahead.
+	// key is directly ahead. For a call of [Locks] that waits for other goroutines, Ahead is empty.
 	Waiting func(LineEvent)
-	// Acquired is called when a session has acquired a lock or won an election. If several handles of the
-	// session share the lock, it is called for the first of them only. One call of Released or Lost follows.
+	// Acquired is called when a call has acquired a lock or won an election, also if another goroutine
+	// has passed a [LocalMutex] on. One call of Released or Lost follows.
 	Acquired func(LineEvent)
+	// Reacquired is called instead of Acquired when Lock, TryLock or Campaign finds that an earlier
+	// such call of the session holds the lock. They count as one, so no event follows.
+	Reacquired func(LineEvent)
 	// GaveUp is called when an acquisition has failed. Err is the error that it returns.
 	GaveUp func(LineEvent)
-	// Released is called when a lock was released or a leader has resigned. If Err is not nil, no answer
+	// Released is called when a lock was released or a leader has resigned. If Err is not nil, no response
 	// has confirmed that the key was deleted, and the session goes on to delete it in the background.
 	Released func(LineEvent)
 	// Attempt is called after every attempt of a transaction, unless the attempt has ended with a panic or
@@ -46,7 +53,8 @@ type Trace struct {
 
 	// Lost is called when a lock or a leadership was lost before it was released. Err is [ErrKeyDeleted],
 	// the cause for which the session was lost, or [context.Canceled] if the session was closed. Unless the
-	// program uses Do, Lead or Ctx, a deleted key is noticed only by the next call of the handle.
+	// program uses Do, Lead or Ctx, a deleted key is noticed only by the next call of the handle. A lock of an
+	// orphaned session counts as lost, with the cause of [Session.Ctx], if it is not released within a TTL.
 	Lost func(LineEvent)
 	// LeftBehind is called when a failed call has left a key in a queue, or may have, and the first
 	// attempt to delete it has failed. The key blocks everybody behind it.
@@ -54,25 +62,34 @@ type Trace struct {
 	// CleanedUp is called when the key of a LeftBehind is gone. It is not called if the session ends first,
 	// because etcd then deletes the key with the lease.
 	CleanedUp func(LineEvent)
-	// Renewed is called when a server has answered a renewal of the lease.
+	// Opened is called when a session was opened. One call of Ended follows.
+	Opened func(SessionEvent)
+	// OpenFailed is called when a session could not be opened. Err is the reason.
+	OpenFailed func(SessionEvent)
+	// Renewed is called when a server has confirmed a renewal of the lease.
 	Renewed func(SessionEvent)
 	// RenewalFailed is called when a renewal was refused, when its stream broke, or when the next renewal
-	// is due and this one has no answer yet. Err is the reason, or [ErrNoAnswer].
+	// is due and this one has no response yet. Err is the reason, or [ErrNoAnswer].
 	RenewalFailed func(SessionEvent)
 	// Ended is called when a session ends. Err is the cause of [Session.Ctx].
 	Ended func(SessionEvent)
-	// Repeated is called when a call to etcd is sent again. Err is the reason, or [ErrNoAnswer] if the
-	// first call has no answer yet.
+	// Repeated is called when a request to etcd is sent again. Err is the reason, or [ErrNoAnswer] if the
+	// first request has no response yet.
 	Repeated func(CallEvent)
 }
 
 // LineEvent describes what has happened to a session in the queue of a lock or an election. Do not compare
 // LineEvents, because they contain a context and later versions may add fields that cannot be compared.
 type LineEvent struct {
+	// ID is the same in all events of one acquisition, from Requested to Released, and unique in the
+	// process. It is 0 in LeftBehind and CleanedUp.
+	ID uint64
+	// Election reports whether the acquisition is a campaign.
+	Election bool
 	// Name is the name of the lock or the election. For a [MultiMutex] it has all names, separated by
 	// ", ". See also [LineEvent.Names].
 	Name  string
-	Lease v3.LeaseID // of the session
+	Lease v3.LeaseID // of the session; 0, like Key, until a call of [Locks] has sent a request
 	// Key is the session's key in etcd. Token is its create revision, as returned by [Mutex.Rev], or 0 if
 	// it is not known. In GaveUp it is always 0.
 	Key   string
@@ -83,12 +100,12 @@ type LineEvent struct {
 	Position int
 	// Ahead is set in Joined and Waiting. It is the key directly ahead, or "" if there is none.
 	Ahead string
-	// Waited is set in Acquired and GaveUp. It is the time since the call began.
+	// Waited is set in Acquired, Reacquired and GaveUp. It is the time since the call began.
 	Waited time.Duration
 	// Held is set in Released and Lost. It is the time since Acquired.
 	Held time.Duration
 	// Err is set in GaveUp and Lost, and in Released if the deletion was not confirmed. In LeftBehind it is
-	// the error of the deletion, or nil if a call without an answer may still create the key.
+	// the error of the deletion.
 	Err error
 	// Ctx is the context of the call that the event belongs to. In Lost it is the context of the call that
 	// has acquired the lock. In LeftBehind and CleanedUp it is [context.Background]. Use it for its values,
@@ -110,15 +127,15 @@ func (e LineEvent) Names() []string {
 // may add fields that cannot be compared.
 type SessionEvent struct {
 	Lease v3.LeaseID
-	// RoundTrip is set in Renewed. It is the time between sending the renewal and receiving the answer.
+	// RoundTrip is set in Renewed. It is the time between sending the renewal and receiving the response.
 	RoundTrip time.Duration
-	// Left is set in Renewed and RenewalFailed. It is the time until [Session.Deadline].
+	// Left is set in Opened, Renewed and RenewalFailed. It is the time until [Session.Deadline].
 	Left time.Duration
-	// Err is set in RenewalFailed and Ended.
+	// Err is set in OpenFailed, RenewalFailed and Ended.
 	Err error
 }
 
-// CallEvent describes a call to etcd that is sent again.
+// CallEvent describes a request to etcd that is sent again.
 type CallEvent struct {
 	Lease v3.LeaseID // of the session; 0 for a transaction
 	Err   error
@@ -140,10 +157,10 @@ type Attempt struct {
 	// begin. Keys is empty if the snapshot was compacted.
 	Keys []string
 	// Paused is the time for which the attempt was blocked, or delayed in favour of other transactions.
-	// Reading and Committing are the times spent in calls to etcd. The rest was spent in the function of
+	// Reading and Committing are the times spent in requests to etcd. The rest was spent in the function of
 	// the transaction.
 	Paused, Reading, Committing time.Duration
-	// Ctx is the context given with [WithAbortContext], or that of the client.
+	// Ctx is the context given with [WithAbortContext], or the client's context.
 	Ctx context.Context
 }
 
@@ -153,6 +170,10 @@ func (t *Trace) merge(other *Trace) *Trace {
 		return cmp.Or(t, other)
 	}
 	return &Trace{
+		Requested:     inOrder(t.Requested, other.Requested),
+		Reacquired:    inOrder(t.Reacquired, other.Reacquired),
+		Opened:        inOrder(t.Opened, other.Opened),
+		OpenFailed:    inOrder(t.OpenFailed, other.OpenFailed),
 		Joined:        inOrder(t.Joined, other.Joined),
 		Waiting:       inOrder(t.Waiting, other.Waiting),
 		Acquired:      inOrder(t.Acquired, other.Acquired),

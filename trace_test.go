@@ -98,9 +98,9 @@ func (r *record) one(tb testing.TB, hook string) hookCall {
 	return r.of(hook)[0]
 }
 
-// withoutContext is the event without its context, which has tests of its own.
+// withoutContext is the event without its context, ID and kind, which have tests of their own.
 func withoutContext(e concurrency.LineEvent) concurrency.LineEvent {
-	e.Ctx = nil
+	e.Ctx, e.ID, e.Election = nil, 0, false
 	return e
 }
 
@@ -611,7 +611,7 @@ func TestHookThatHangsHoldsUpNoLock(t *testing.T) {
 		close(goOn)
 		require.NoError(t, s.Close())
 		require.Equal(t, []string{
-			"Joined", "Acquired", "Joined", "Joined", "Released", "Ended",
+			"Joined", "Acquired", "Joined", "Released", "Joined", "Acquired", "Released", "Ended",
 		}, r.names(), "no event is lost, and the handles share the ownership")
 	})
 }
@@ -730,40 +730,6 @@ func TestNoEventsAfterClose(t *testing.T) {
 		n.Calm()
 		require.Empty(t, r.of("RenewalFailed"))
 	})
-}
-
-// A free lock is taken and released, by a session with no trace, with a nil one, with one that has
-// no functions, and with one that has all.
-func BenchmarkLockTraced(b *testing.B) {
-	all := &concurrency.Trace{
-		Joined: func(concurrency.LineEvent) {}, Waiting: func(concurrency.LineEvent) {},
-		Acquired: func(concurrency.LineEvent) {}, GaveUp: func(concurrency.LineEvent) {},
-		Released: func(concurrency.LineEvent) {}, Lost: func(concurrency.LineEvent) {},
-		LeftBehind: func(concurrency.LineEvent) {}, CleanedUp: func(concurrency.LineEvent) {},
-		Renewed: func(concurrency.SessionEvent) {}, RenewalFailed: func(concurrency.SessionEvent) {},
-		Ended: func(concurrency.SessionEvent) {}, Repeated: func(concurrency.CallEvent) {},
-	}
-	for _, trace := range []struct {
-		name string
-		opts []concurrency.SessionOption
-	}{
-		{"none", nil},
-		{"nil", []concurrency.SessionOption{concurrency.WithTrace(nil)}},
-		{"empty", []concurrency.SessionOption{concurrency.WithTrace(&concurrency.Trace{})}},
-		{"all", []concurrency.SessionOption{concurrency.WithTrace(all)}},
-	} {
-		b.Run("trace="+trace.name, func(b *testing.B) {
-			m := concurrency.NewMutex(session(b, client(b), trace.opts...), prefix(b))
-			do := cycle(m.Lock, m.Unlock)
-			require.NoError(b, do(b.Context()))
-			b.ReportAllocs()
-			for b.Loop() {
-				if err := do(b.Context()); err != nil {
-					b.Fatal(err)
-				}
-			}
-		})
-	}
 }
 
 // LineEvent promises the position of a session that has up to 16 keys ahead.

@@ -2,6 +2,7 @@ package concurrency
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	v3 "go.etcd.io/etcd/client/v3"
@@ -9,13 +10,13 @@ import (
 	"example.com/etcd/concurrency/internal/watch"
 )
 
-// wait returns the first view in which the ticket owns. It returns an error only if
+// waitForTurn returns the first view in which the ticket owns. It returns an error only if
 //
 //   - the ticket is gone: [ErrSessionExpired];
 //   - ctx, the client or the lease has ended;
 //   - a read returns a permanent error.
-func (q queue) wait(ctx context.Context, v view) (view, error) {
-	w := &waiter{queue: q, view: v}
+func (a *acquisition) waitForTurn(ctx context.Context, v view) (view, error) {
+	w := &waiter{queue: a.queue, view: v, trace: a.trace}
 	// A session that was far back would receive an event for every release if it kept the watch of
 	// the whole queue until its next wait.
 	keep := true
@@ -39,8 +40,8 @@ func (q queue) wait(ctx context.Context, v view) (view, error) {
 // watches the whole queue, see follow.
 type waiter struct {
 	queue
-	view   view
-	traced ticket // the one directly ahead that was last reported to the trace
+	view  view
+	trace *lockTrace
 }
 
 // ownWatchDelay is how long a waiter far back waits before it also watches its own keys. In a queue that moves fast it
@@ -51,10 +52,14 @@ const ownWatchDelay = 500 * time.Millisecond
 // that the queue has moved. In all other cases it reads the queue.
 func (w *waiter) approach(ctx context.Context) (moved bool, err error) {
 	l, known := w.lease(), w.view.header.Revision
-	w.trace(ctx)
+	w.trace.waiting(w.view)
+	if w.rule.limit > 1 {
+		return w.approachPermit(ctx)
+	}
 	// The key is watched as a prefix, because the kept watch is known by its prefix, and the next wait may need all
 	// keys below it. If other keys begin with this one, their deletions cost a read.
-	ahead, _ := w.watchDeletions(w.view.toWatch().key, known)
+	ahead := w.watchDeletions(w.view.toWatch().key, known)
+	expect(ahead, append(w.tickets(w.view.mine), w.view.toWatch()))
 	var own *watch.Watcher
 	defer func() {
 		own.Stop()
@@ -86,11 +91,89 @@ func (w *waiter) approach(ctx context.Context) (moved bool, err error) {
 	}
 }
 
+// approachPermit is approach for one of n permits. Permits are released in any order, so no single
+// ticket shows that the waiter is near the head. But it can't own while any n tickets ahead exist.
+// So it watches the range around its own key, which has a few times n of them, until hardly more
+// than n are left. Keys sort by lease and then by age, so these tend to be the last ones to leave.
+func (w *waiter) approachPermit(ctx context.Context) (moved bool, err error) {
+	around := keyRange{from: w.prefix, end: v3.GetPrefixRangeEnd(w.prefix)}
+	v, around, err := w.readAround(ctx, around)
+	if err != nil {
+		return false, err
+	}
+	l := w.lease()
+	watcher := l.watch(l.client.Ctx(), around.from, 0, v3.WithRange(around.end), v3.WithFilterPut())
+	defer watcher.Stop()
+	for len(v.ahead) > w.rule.limit+nearHead {
+		resp, err := w.next(ctx, watcher, v)
+		switch {
+		case err != nil:
+		case v.remove(resp):
+			err = ErrSessionExpired
+		case len(resp.Events) == 0 && watch.Missed(resp, v.header.Revision):
+			v, _, err = w.readAround(ctx, around)
+		}
+		if err != nil {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+// readAround reads the tickets ahead whose keys are next to the waiter's own, within a range. It
+// returns a view of only these, and the smallest range that includes them.
+func (w *waiter) readAround(ctx context.Context, within keyRange) (view, keyRange, error) {
+	l, mine := w.lease(), w.view.mine
+	side := func(from, end string, order v3.SortOrder) v3.Op {
+		return v3.OpGet(from, v3.WithRange(end), v3.WithKeysOnly(), v3.WithMaxCreateRev(mine.rev),
+			v3.WithSort(v3.SortByKey, order), v3.WithLimit(int64(2*(w.rule.limit+nearHead))))
+	}
+	resp, err := request(ctx, l, func(ctx context.Context) (*v3.TxnResponse, error) {
+		return l.client.Txn(ctx).
+			Then(side(within.from, mine.key, v3.SortDescend), side(mine.key, within.end, v3.SortAscend)).Commit()
+	})
+	if err != nil {
+		return view{}, within, err
+	}
+	read := keysOf(resp.Responses)
+	if !mine.firstOf(read[1]) {
+		return view{}, within, ErrSessionExpired
+	}
+	v, first, last := view{rule: w.rule, prefix: w.prefix, mine: mine, header: resp.Header}, mine.key, mine.key
+	for _, kv := range slices.Concat(read[0], read[1][1:]) {
+		t := ticketOf(kv)
+		v.ahead, first, last = append(v.ahead, t), min(first, t.key), max(last, t.key)
+	}
+	return v, keyRange{from: first, end: last + "\x00"}, nil
+}
+
+// next returns the next response of a watch that covers the tickets of the view.
+func (w *waiter) next(ctx context.Context, watcher *watch.Watcher, v view) (v3.WatchResponse, error) {
+	expect(watcher, append(v.blockers(), v.mine))
+	select {
+	case resp := <-watcher.Events():
+		return resp, nil
+	case <-ctx.Done():
+		return v3.WatchResponse{}, ctx.Err()
+	case <-w.lease().lost.Done():
+		return v3.WatchResponse{}, w.lease().loss()
+	}
+}
+
+// expect has the watch report if any of the tickets is gone and its event was lost.
+func expect(w *watch.Watcher, tickets []ticket) {
+	facts := make([]watch.Fact, len(tickets))
+	for i, t := range tickets {
+		facts[i] = watch.Exists(t.key, t.rev)
+	}
+	w.Expect(facts...)
+}
+
 // follow watches the whole queue until the ticket owns, or a read shows that it is not near the head. The watch proves
-// the ownership without a call, see [view.apply].
+// the ownership without a request, see [view.apply].
 func (w *waiter) follow(ctx context.Context, keep bool) (err error) {
 	l := w.lease()
-	watcher, _ := w.watchQueue(w.view.header.Revision)
+	watcher := w.watchDeletions(w.prefix, w.view.header.Revision)
 	defer func() {
 		if keep && err == nil {
 			w.keep(watcher, w.view.header.Revision)
@@ -99,14 +182,10 @@ func (w *waiter) follow(ctx context.Context, keep bool) (err error) {
 		}
 	}()
 	for {
-		w.trace(ctx)
-		var resp v3.WatchResponse
-		select {
-		case resp = <-watcher.Events():
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-l.lost.Done():
-			return l.loss()
+		w.trace.waiting(w.view)
+		resp, err := w.next(ctx, watcher, w.view)
+		if err != nil {
+			return err
 		}
 		switch gone, stale := w.view.apply(resp); {
 		case gone:
@@ -128,25 +207,18 @@ func (w *waiter) read(ctx context.Context) (err error) {
 	return err
 }
 
-func (w *waiter) trace(ctx context.Context) { w.traced = w.traceWaiting(ctx, w.view, w.traced) }
-
-// watchQueue watches the whole queue, see [queue.watchDeletions].
-func (q queue) watchQueue(rev int64) (w *watch.Watcher, kept bool) {
-	return q.watchDeletions(q.prefix, rev)
-}
-
 // watchDeletions watches the deletions of all keys with the prefix. The caller knows the queue up to the revision rev.
-// The watch begins now, or is one that an earlier wait has kept, which is reported. It does not end with the caller's
+// The watch begins now, or is one that an earlier wait has kept. It does not end with the caller's
 // context, so that it can be kept again.
 //
 // It does not begin at rev, because the server serves a watch that starts in the past only every 100 ms
 // (server/storage/mvcc/watchable_store.go).
-func (q queue) watchDeletions(prefix string, rev int64) (w *watch.Watcher, kept bool) {
+func (q queue) watchDeletions(prefix string, rev int64) *watch.Watcher {
 	l := q.lease()
-	if w = l.kept.Take(prefix, rev); w != nil {
-		return w, true
+	if w := l.kept.Take(prefix, rev); w != nil {
+		return w
 	}
-	return l.watch(l.client.Ctx(), prefix, 0, v3.WithPrefix(), v3.WithFilterPut()), false
+	return l.watch(l.client.Ctx(), prefix, 0, v3.WithPrefix(), v3.WithFilterPut())
 }
 
 // watchOwn watches the keys of a ticket, which existed at the revision rev, for their deletion. It begins in the past,

@@ -1,0 +1,98 @@
+package concurrency
+
+import (
+	"context"
+	"time"
+)
+
+// watchDelay is how long a lock is held before its key is watched. Most work is done by then, and
+// its release shows whether the key was deleted meanwhile.
+const watchDelay = 50 * time.Millisecond
+
+// ownedContext is canceled when the ownership by a grant ends.
+type ownedContext struct {
+	context.Context
+	cancel context.CancelCauseFunc
+	queue  queue
+	grant  *grant
+	rev    int64       // at which the ticket existed; 0 if unknown
+	timer  *time.Timer // calls watch
+	detach func() bool // from the grant
+}
+
+// follow returns the context of the ownership by g, whose ticket existed at the revision rev.
+func (q queue) follow(g *grant, rev int64) *ownedContext {
+	c := &ownedContext{queue: q, grant: g, rev: rev}
+	c.Context, c.cancel = context.WithCancelCause(q.session.ctx)
+	c.detach = context.AfterFunc(g.over, c.check)
+	c.timer = time.AfterFunc(watchDelay, c.watch)
+	return c
+}
+
+// Err implements [context.Context]. A process that was paused may call it before any timer has run.
+func (c *ownedContext) Err() error {
+	if c.Context.Err() == nil {
+		c.check()
+	}
+	return c.Context.Err()
+}
+
+func (c *ownedContext) check() {
+	c.queue.lease().expire()
+	if c.grant.over.Err() != nil {
+		c.cancel(c.queue.lossCause())
+	}
+}
+
+// end cancels the context, and frees what follows the grant.
+func (c *ownedContext) end(cause error) {
+	c.timer.Stop()
+	c.detach()
+	c.cancel(cause)
+}
+
+// watchNow starts the watch without the delay.
+func (c *ownedContext) watchNow() {
+	if c.timer.Stop() {
+		c.watch()
+	}
+}
+
+// watch watches the keys of the grant until the context is canceled.
+func (c *ownedContext) watch() {
+	if c.Context.Err() != nil {
+		return
+	}
+	l := c.queue.lease()
+	for _, t := range c.queue.tickets(c.grant.ticket) {
+		stop := l.state.watches.OnDelete(l.client.Ctx(), l.patience(), t.key, t.rev, c.rev, func(deleted bool) {
+			l.background(func(ctx context.Context) { c.notice(ctx, deleted) })
+		})
+		context.AfterFunc(c.Context, stop)
+	}
+}
+
+// notice handles the news that a key was deleted, or that it can't be watched.
+func (c *ownedContext) notice(ctx context.Context, deleted bool) {
+	q, g := c.queue, c.grant
+	if !deleted {
+		read, _, err := q.read(ctx, q.ownParts(g.key), 0)
+		if err != nil {
+			c.cancel(err) // a process that may not read its key can't know whether it owns
+			return
+		}
+		deleted = !q.among(g.ticket, read)
+	}
+	if deleted && g.over.Err() == nil {
+		q.slots().forget(g)
+		c.check()
+		q.slots().traceLost(g, q.verifiedLossCause(ctx))
+	}
+}
+
+// ended returns a context that has ended with the cause.
+func ended(cause error) context.Context {
+	ctx, cancel := context.WithCancelCause(context.Background())
+	cancel(cause)
+	return ctx
+}

@@ -1,0 +1,156 @@
+package concurrency
+
+import (
+	"context"
+	"reflect"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	v3 "go.etcd.io/etcd/client/v3"
+)
+
+// freeLocks is a store in which every lock is free. Its only answer to a transaction means that the lock was
+// acquired or released, and allocates nothing.
+type freeLocks struct {
+	v3.KV
+	v3.Lease
+	resp *v3.TxnResponse
+}
+
+func newFreeLocks() *freeLocks {
+	put := &pb.ResponseOp{Response: &pb.ResponseOp_ResponsePut{ResponsePut: &pb.PutResponse{}}}
+	queue := &pb.ResponseOp{Response: &pb.ResponseOp_ResponseRange{ResponseRange: &pb.RangeResponse{}}}
+	return &freeLocks{resp: &v3.TxnResponse{
+		Header: &pb.ResponseHeader{Revision: 1}, Succeeded: true, Responses: []*pb.ResponseOp{put, queue},
+	}}
+}
+
+func (f *freeLocks) Txn(context.Context) v3.Txn {
+	f.resp.Header.Revision++
+	return f
+}
+func (f *freeLocks) If(...v3.Cmp) v3.Txn              { return f }
+func (f *freeLocks) Then(...v3.Op) v3.Txn             { return f }
+func (f *freeLocks) Else(...v3.Op) v3.Txn             { return f }
+func (f *freeLocks) Commit() (*v3.TxnResponse, error) { return f.resp, nil }
+
+func (f *freeLocks) Grant(_ context.Context, ttl int64) (*v3.LeaseGrantResponse, error) {
+	return &v3.LeaseGrantResponse{ID: 1, TTL: ttl}, nil
+}
+
+// allocations returns how many allocations a Lock and an Unlock make in a session with the options.
+func allocations(t *testing.T, opts ...SessionOption) float64 {
+	t.Helper()
+	client := v3.NewCtxClient(t.Context())
+	locks := newFreeLocks()
+	client.Lease, client.KV = locks, locks
+	s, err := NewSession(client, opts...)
+	require.NoError(t, err)
+	defer s.Orphan()
+	m := NewMutex(s, "name")
+	return testing.AllocsPerRun(1000, func() {
+		if m.Lock(t.Context()) != nil || m.Unlock(t.Context()) != nil {
+			panic("the lock was not free")
+		}
+	})
+}
+
+func TestTraceWithoutHooksAllocatesNothing(t *testing.T) {
+	without := allocations(t)
+	require.Positive(t, without)
+	require.Equal(t, without, allocations(t, WithTrace(nil)))
+	require.Equal(t, without, allocations(t, WithTrace(&Trace{})))
+	acquired := 0
+	require.Less(t, without, allocations(t, WithTrace(&Trace{Acquired: func(LineEvent) { acquired++ }})))
+	require.Equal(t, 1001, acquired)
+}
+
+// The lease may be lost a moment before a call reports that it has acquired the lock.
+func TestTrace_HoldEndsOnce(t *testing.T) {
+	var events []string
+	l := &lease{trace: newTracing(&Trace{
+		Acquired: func(LineEvent) { events = append(events, "acquired") },
+		Lost:     func(e LineEvent) { events = append(events, e.Err.Error()) },
+		Released: func(LineEvent) { events = append(events, "released") },
+	}, 1)}
+	for range 2 {
+		h := l.trace.requested(LineEvent{})
+		h.acquired(l, ticket{})
+		h.released(t.Context(), nil)
+		h.released(t.Context(), nil)
+		h.lost(ErrKeyDeleted)
+		l.trace.endHolds(ErrDeadline, 0)
+	}
+	l.trace.wait()
+	require.Equal(t, []string{"acquired", "released", "acquired", ErrDeadline.Error()}, events)
+}
+
+// Close waits for the hooks while they return, one after the other.
+func TestTrace_WaitWhileHooksReturn(t *testing.T) {
+	called := 0
+	trace := newTracing(&Trace{Ended: func(SessionEvent) { called++ }}, 1)
+	for n := range 5000 {
+		trace.ended(nil)
+		trace.ended(nil)
+		trace.wait()
+		require.Equal(t, 2*n+2, called)
+	}
+}
+
+func TestSlowHookDropsEvents(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		slow := make(chan struct{})
+		var events []string
+		trace := newTracing(&Trace{
+			Renewed: func(SessionEvent) {
+				<-slow
+				events = append(events, "renewed")
+			},
+			Acquired: func(LineEvent) { events = append(events, "acquired") },
+			Lost:     func(LineEvent) { events = append(events, "lost") },
+			Ended:    func(SessionEvent) { events = append(events, "ended") },
+		}, 1)
+		l := &lease{trace: trace}
+		before := trace.requested(LineEvent{})
+		for range maxHooksQueue {
+			trace.renewed(time.Now(), time.Now())
+		}
+		time.Sleep(hookTimeout)
+		trace.renewed(time.Now(), time.Now())
+		after := trace.requested(LineEvent{})
+		before.acquired(l, ticket{})
+		after.acquired(l, ticket{})
+		trace.ended(ErrDeadline)
+		after.lost(ErrDeadline)
+		close(slow)
+		trace.wait()
+		require.Equal(t, append(slices.Repeat([]string{"renewed"}, maxHooksQueue), "acquired", "ended", "lost"), events)
+	})
+}
+
+// Every hook has to be merged, whatever is added to Trace.
+func TestMergedTracesCallAllHooks(t *testing.T) {
+	var called []string
+	trace := func(which string) *Trace {
+		trace := new(Trace)
+		for field, hook := range reflect.ValueOf(trace).Elem().Fields() {
+			hook.Set(reflect.MakeFunc(field.Type, func([]reflect.Value) []reflect.Value {
+				called = append(called, which+field.Name)
+				return nil
+			}))
+		}
+		return trace
+	}
+	first, second := trace("first "), trace("second ")
+	merged := reflect.ValueOf((*Trace)(nil).merge(first).merge(nil).merge(&Trace{}).merge(second)).Elem()
+	for field, hook := range merged.Fields() {
+		called = nil
+		hook.Call([]reflect.Value{reflect.Zero(field.Type.In(0))})
+		require.Equal(t, []string{"first " + field.Name, "second " + field.Name}, called)
+	}
+	require.Nil(t, (*Trace)(nil).merge(nil))
+}

@@ -1,0 +1,99 @@
+package concurrency
+
+import (
+	"context"
+	"sync/atomic"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	v3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/retry"
+)
+
+// release ends a hold, or all holds of its grant, and deletes the ticket if none is left. For the
+// results see [queue.leave]. It may be called again after an error.
+func (q queue) release(ctx context.Context, h *hold, all bool) (header *pb.ResponseHeader, err error) {
+	trace, last := q.slots().release(h, all)
+	if last {
+		header, err = q.leave(ctx, h.grant)
+	}
+	if err != ErrSessionExpired {
+		trace.await(trace.released(ctx, err))
+	} else if trace.isHeld() {
+		trace.lost(q.verifiedLossCause(ctx))
+	}
+	return header, err
+}
+
+// leave deletes the ticket of g, as [slots.release] has decided. It returns [ErrSessionExpired] if
+// the ownership was lost before, with a header if a server has found the key gone. After any other
+// error the deletion continues in the background, because the ticket blocks everybody behind it.
+func (q queue) leave(ctx context.Context, g *grant) (*pb.ResponseHeader, error) {
+	l := q.lease()
+	l.use()
+	defer l.unuse()
+	header, err := q.remove(ctx, g.ticket)
+	failed := err != nil && err != ErrSessionExpired
+	q.slots().released(g, failed)
+	if failed {
+		q.clean(g.ticket)
+	} else if header == nil {
+		q.removeAfterLoss(ctx, g.ticket)
+	}
+	return header, err
+}
+
+// removeAfterLoss deletes a ticket of a session that has given its lease up. The lease may still
+// exist, because the servers extend all leases after an outage. The outage may also last, so the
+// caller waits only for a moment, and the deletion continues until the session is closed.
+func (q queue) removeAfterLoss(ctx context.Context, t ticket) {
+	l := q.lease()
+	if l.revoked.Load() {
+		return
+	}
+	present, then, els := q.removal(t)
+	remove := func(ctx context.Context) {
+		// After a permanent error the key expires with the lease.
+		_, _ = retry.Call(ctx, l.state.caller(l.patience(), nil), func(ctx context.Context) (*v3.TxnResponse, error) {
+			return l.client.Txn(ctx).If(present...).Then(then...).Else(els...).Commit()
+		})
+	}
+	bound, cancel := context.WithTimeout(ctx, cleanUpWait)
+	defer cancel()
+	remove(bound)
+	if bound.Err() != nil {
+		l.background(remove)
+	}
+}
+
+// remove deletes the ticket, and never a later one with the same key. The deletion has to be decided in the slot before.
+// If the ticket was gone already, remove returns [ErrSessionExpired].
+func (q queue) remove(ctx context.Context, t ticket) (*pb.ResponseHeader, error) {
+	l := q.lease()
+	present, then, els := q.removal(t)
+	var calls atomic.Int64 // any of them may have deleted the ticket
+	resp, err := request(ctx, l, func(ctx context.Context) (*v3.TxnResponse, error) {
+		calls.Add(1)
+		return l.client.Txn(ctx).If(present...).Then(then...).Else(els...).Commit()
+	})
+	switch {
+	case err != nil:
+		return nil, err
+	case !resp.Succeeded && calls.Load() == 1:
+		return resp.Header, ErrSessionExpired
+	}
+	return resp.Header, nil
+}
+
+// removal returns the transaction that deletes the ticket. It succeeds if the ticket was in all its queues.
+// Otherwise it deletes what is left.
+func (q queue) removal(t ticket) (present []v3.Cmp, then, els []v3.Op) {
+	for _, t := range q.tickets(t) {
+		present = append(present, t.exists())
+		then = append(then, v3.OpDelete(t.key))
+		if q.further != nil {
+			els = append(els, v3.OpTxn([]v3.Cmp{t.exists()}, []v3.Op{v3.OpDelete(t.key)}, nil))
+		}
+	}
+	return present, then, els
+}
