@@ -19,6 +19,8 @@ type acquisition struct {
 
 	// wait returns when the ticket of the view owns. If it is nil, [acquisition.waitForTurn] is used.
 	wait func(context.Context, view) (view, error)
+	// hurry is closed if a failure is to be returned without waiting for its clean-up. It may be nil.
+	hurry <-chan struct{}
 }
 
 // errTicketReleased means that another handle has released the ticket with which a call has waited.
@@ -41,11 +43,10 @@ func (a *acquisition) run(ctx context.Context, take func(view) error) (err error
 	if err := a.checkLease(); err != nil {
 		return err
 	}
-	waits := !a.txn.onlyIfFree
-	a.slots().enter(a.txn.key, waits)
+	a.enter()
 	// A hook or the client may panic. Then nothing is known of the key, as after a lost response.
 	v, err := view{mine: ticket{key: a.txn.key}}, context.Canceled
-	defer func() { a.exit(a.txn.key, waits, v.mine, err) }()
+	defer func() { a.exit(v.mine, err) }()
 	if v, err = a.obtain(ctx, take); err != ErrSessionExpired {
 		return err
 	}
@@ -158,6 +159,9 @@ func (q queue) join(ctx context.Context, txn join) (v view, err error) {
 
 // joinOnce sends the transaction until a server responds. It also returns the participant's key if that existed.
 func (q queue) joinOnce(ctx context.Context, txn join) (v view, found *mvccpb.KeyValue, err error) {
+	if q.batcher != nil && !txn.onlyIfFree {
+		return q.joinBatched(ctx, txn)
+	}
 	l := q.lease()
 	resp, err := request(ctx, l, func(ctx context.Context) (*v3.TxnResponse, error) {
 		resp, err := l.client.Txn(ctx).If(txn.conditions()...).Then(txn.then()...).Else(txn.otherwise()...).Commit()

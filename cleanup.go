@@ -18,15 +18,19 @@ import (
 // returns, and still returns within a second.
 const cleanUpWait = 500 * time.Millisecond
 
+// enter is called when an acquisition begins.
+func (a *acquisition) enter() { a.slots().enter(a.txn.key, !a.txn.onlyIfFree) }
+
 // exit is called when an acquisition with the ticket t has ended. It starts a clean-up if that is necessary, and waits for
 // it for a moment if the acquisition has failed.
-func (q queue) exit(key string, waits bool, t ticket, err error) {
-	if !q.slots().exit(key, waits, err != nil && t != ticket{}) {
+func (a *acquisition) exit(t ticket, err error) {
+	if !a.slots().exit(a.txn.key, !a.txn.onlyIfFree, err != nil && t != ticket{}) {
 		return
 	}
-	if cleaned := q.clean(ticket{key, t.rev}); err != nil {
+	if cleaned := a.clean(ticket{a.txn.key, t.rev}); err != nil {
 		select {
 		case <-cleaned:
+		case <-a.hurry:
 		case <-time.After(cleanUpWait):
 		}
 	}

@@ -17,6 +17,7 @@ import (
 
 var (
 	// ErrLocked is returned by [Mutex.TryLock] when another session holds the lock or waits for it.
+	// The errors of [Locks] wrap it when others have held the lock for longer than [MaxWait].
 	ErrLocked = errors.New("mutex: Locked by another session")
 
 	// ErrSessionExpired is returned by [Mutex.Lock], [Mutex.TryLock], [Election.Campaign] and similar methods
@@ -26,7 +27,7 @@ var (
 	// can still be used.
 	ErrSessionExpired = errors.New("mutex: session is expired")
 
-	// ErrDeadline is the cause of [Session.Ctx] when no renewal was answered in time. The lease may live a
+	// ErrDeadline is the cause of [Session.Ctx] when no renewal was confirmed in time. The lease may live a
 	// moment longer. It wraps [ErrSessionExpired].
 	ErrDeadline = fmt.Errorf("%w: no renewal was answered before the deadline", ErrSessionExpired)
 
@@ -42,7 +43,7 @@ var (
 	// ErrClientClosed is the cause of [Session.Ctx] when the client was closed. It wraps [context.Canceled].
 	ErrClientClosed = fmt.Errorf("%w: the client was closed", context.Canceled)
 
-	// ErrNoAnswer is passed to the hooks of a [Trace] when a call or a renewal was not answered in time and
+	// ErrNoAnswer is passed to the hooks of a [Trace] when a request or a renewal has no response in time and
 	// is sent again. [Session.Health] wraps it. No other call returns it.
 	ErrNoAnswer = retry.ErrNoAnswer
 
@@ -67,8 +68,8 @@ var (
 	// ErrElectionNoLeader is returned by [Election.Leader] when nobody leads.
 	ErrElectionNoLeader = errors.New("election: no leader")
 
-	// ErrCommitUnknown is wrapped by the error of [NewSTM] when the commit was not answered. It may have been
-	// carried out, may still be, or not at all.
+	// ErrCommitUnknown is wrapped by the error of [NewSTM] when the commit has got no response. It may have been
+	// applied, may still be, or not at all.
 	ErrCommitUnknown = txn.ErrCommitUnknown
 
 	// ErrGuardFailed is returned by [NewSTM] when a comparison given with [WithGuard] was false at the
@@ -81,6 +82,22 @@ var (
 
 	// ErrBlocked is in [Attempt.Err] when the attempt has ended with Retry. NewSTM does not return it.
 	ErrBlocked = txn.ErrBlocked
+)
+
+// The errors of [Locks] wrap these. Compare them with [errors.Is].
+var (
+	// ErrNotAcquired means that the lock was not acquired, so the work has not run.
+	ErrNotAcquired = errors.New("concurrency: lock not acquired")
+
+	// ErrLockLost means that the lock was lost before it was released, so the work may have overlapped
+	// with another holder's.
+	ErrLockLost = errors.New("concurrency: lock lost")
+
+	// ErrUnavailable means that etcd has not responded in time, or that no session could be opened.
+	ErrUnavailable = errors.New("concurrency: etcd is unavailable")
+
+	// ErrClosed means that the Locks or its client was closed.
+	ErrClosed = errors.New("concurrency: Locks is closed")
 )
 
 // errLeaseExpired matches both errors with which functions report an expired session.

@@ -193,7 +193,7 @@ func (m *LocalMutex) lock(ctx context.Context) (t *turn, err error) {
 	if m.local.begin(t) {
 		// The slot counts the goroutines that wait here, so if the one that waits in etcd fails, its ticket remains for
 		// the next one.
-		defer func() { t.exit(t.txn.key, true, ticket{}, err) }()
+		defer func() { t.exit(ticket{}, err) }()
 		if err = m.local.await(ctx, t); err != nil || t.passedOn {
 			t.report(err, func() { _ = m.releaseAfter(ctx, t, nil) })
 			return t, err

@@ -61,7 +61,7 @@ func (q *localQueue) begin(t *turn) (waits bool) {
 		q.current = t
 		return false
 	}
-	t.slots().enter(t.txn.key, true)
+	t.enter()
 	t.come = make(chan struct{})
 	q.waiting = append(q.waiting, t)
 	return true

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	v3 "go.etcd.io/etcd/client/v3"
 )
 
 // lockTrace reports one acquisition and the hold that follows. A nil lockTrace reports nothing.
@@ -63,6 +65,13 @@ func (t *lockTrace) enqueue(hook func(LineEvent), e LineEvent) *hookCall {
 func (t *lockTrace) await(c *hookCall) {
 	if c != nil {
 		t.hooks.await(c)
+	}
+}
+
+// setKey is called when a call of [Locks] has got a session.
+func (t *lockTrace) setKey(id v3.LeaseID, key string) {
+	if t != nil {
+		t.event.Lease, t.event.Key = id, key
 	}
 }
 

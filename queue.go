@@ -12,6 +12,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/batch"
 )
 
 // queue is the queue under a prefix as one participant uses it, with the calls of the participant. key.go decides
@@ -24,7 +26,8 @@ type queue struct {
 	prefix  string
 	further *[]string // prefixes of the further queues; a pointer, so that a Mutex is comparable, as upstream's is
 	rule    rule
-	number  string // distinguishes participants of one session; "" for the one that all its handles share
+	number  string         // distinguishes participants of one session; "" for the one that all its handles share
+	batcher *batch.Batcher // only for [Locks]
 }
 
 // newQueue adds one "/" to the name, as upstream's package does.

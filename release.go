@@ -32,7 +32,11 @@ func (q queue) leave(ctx context.Context, g *grant) (*pb.ResponseHeader, error) 
 	l := q.lease()
 	l.use()
 	defer l.unuse()
-	header, err := q.remove(ctx, g.ticket)
+	remove := q.remove
+	if q.batcher != nil {
+		remove = q.removeBatched
+	}
+	header, err := remove(ctx, g.ticket)
 	failed := err != nil && err != ErrSessionExpired
 	q.slots().released(g, failed)
 	if failed {

@@ -38,6 +38,7 @@ type sessionOptions struct {
 	margin   time.Duration
 	identity string
 	trace    *Trace
+	hooks    *hookQueue    // shared by the sessions of Locks
 	leaders  func(Leader)  // of RunLeader
 	status   *LeaderStatus // of RunLeader
 }
@@ -158,6 +159,9 @@ func open(ctx context.Context, client *v3.Client, o sessionOptions) (*Session, e
 	bound, cancel := retry.UntilClosed(ctx, client)
 	defer cancel()
 	trace := newTracing(o.trace, o.leaseID)
+	if o.hooks != nil {
+		trace.hookQueue = o.hooks
+	}
 	l, err := openLease(bound, client, o, trace)
 	switch {
 	case err == nil:

@@ -1,0 +1,34 @@
+package concurrency
+
+import "strings"
+
+// Name builds the name of a lock from parts that may be user data. It escapes each part and joins
+// them with slashes:
+//
+//	Name("orders", "a/b") // "orders/a%2Fb"
+//
+// A lock owns every key below its name, so "orders/" + "a/b" would block "orders/a". Different names
+// with the same number of parts never block each other.
+//
+// Every byte other than an ASCII letter, a digit and one of "-_.:@" is written as % and two
+// hexadecimal digits. An empty part is written as "%".
+func Name(parts ...string) string {
+	const hex = "0123456789ABCDEF"
+	name := make([]byte, 0, 64)
+	for i, part := range parts {
+		if i > 0 {
+			name = append(name, '/')
+		}
+		if part == "" {
+			name = append(name, '%')
+		}
+		for _, c := range []byte(part) {
+			if 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || strings.IndexByte("-_.:@", c) >= 0 {
+				name = append(name, c)
+			} else {
+				name = append(name, '%', hex[c>>4], hex[c&15])
+			}
+		}
+	}
+	return string(name)
+}
