@@ -11,6 +11,7 @@ import (
 	"os/signal"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -19,8 +20,80 @@ import (
 	"example.com/etcd/concurrency"
 )
 
-// One process at a time writes the report. If it loses the lock, its context ends, and etcd refuses the write.
+// A service locks the order that a request is about.
 func Example() {
+	client, err := clientv3.New(clientv3.Config{
+		Endpoints:            []string{"localhost:2379"},
+		DialTimeout:          5 * time.Second,
+		DialKeepAliveTime:    10 * time.Second, // replaces a connection that was dropped silently
+		DialKeepAliveTimeout: 5 * time.Second,
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer client.Close()
+	ctx := context.Background()
+
+	// One Locks serves the whole process. If the process dies, its locks are free after 10 s.
+	locks := concurrency.NewLocks(client, concurrency.WithTTL(10))
+	defer locks.Close(ctx)
+
+	ship := func(ctx context.Context, held *concurrency.Held) error {
+		// No other goroutine or process holds this name now. ctx is canceled if the lock is lost.
+		fmt.Println("shipping order 42")
+		return nil
+	}
+	err = locks.Do(ctx, concurrency.Name("orders", "42"), ship, concurrency.MaxWait(2*time.Second))
+	switch {
+	case errors.Is(err, concurrency.ErrLocked):
+		fmt.Println("the order is busy")
+	case errors.Is(err, concurrency.ErrNotAcquired):
+		fmt.Println("nothing was shipped:", err)
+	case err != nil:
+		fmt.Println("the order may have been shipped:", err)
+	}
+
+	// Output: shipping order 42
+}
+
+// At most three exports run at a time, in all processes together.
+func ExamplePermits() {
+	client, err := clientv3.NewFromURL("localhost:2379")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer client.Close()
+	ctx := context.Background()
+	locks := concurrency.NewLocks(client)
+	defer locks.Close(ctx)
+
+	var jobs sync.WaitGroup
+	var exported atomic.Int64
+	for range 10 {
+		permit, err := locks.Acquire(ctx, concurrency.Name("exports"), concurrency.Permits(3))
+		if err != nil {
+			log.Print(err)
+			break
+		}
+		jobs.Go(func() {
+			defer permit.Release(ctx)
+			exported.Add(1) // a longer job would stop when permit.Ctx() is done
+		})
+	}
+	jobs.Wait()
+	fmt.Println(exported.Load(), "exports")
+
+	// Output: 10 exports
+}
+
+func ExampleName() {
+	fmt.Println(concurrency.Name("files", "reports/May 2026.pdf"))
+
+	// Output: files/reports%2FMay%202026.pdf
+}
+
+// One process at a time writes the report. If it loses the lock, its context ends, and etcd refuses the write.
+func ExampleMutex_Do() {
 	client, err := clientv3.NewFromURL("localhost:2379")
 	if err != nil {
 		log.Fatal(err)

@@ -18,9 +18,18 @@ import (
 // TestFormat compares the keys that the package writes with the table in docs/formats.md.
 func TestFormat(t *testing.T) {
 	client := etcdtest.New(t).Client(t)
-	s, err := concurrency.NewSession(client, concurrency.WithIdentity("IDENTITY"))
+	locks := concurrency.NewLocks(client, concurrency.WithIdentity("IDENTITY"))
+	t.Cleanup(func() { require.NoError(t, locks.Close(context.Background())) })
+	s, err := locks.Session(t.Context())
 	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, s.Close()) })
+	acquire := func(name string, opts ...concurrency.LockOption) func(context.Context) error {
+		return func(ctx context.Context) error {
+			held, err := locks.Acquire(ctx, name, opts...)
+			require.NoError(t, err)
+			t.Cleanup(func() { require.NoError(t, held.Release(ctx)) })
+			return nil
+		}
+	}
 	campaign := func(ctx context.Context) error {
 		return concurrency.NewElection(s, "Election.Campaign").Campaign(ctx, "VALUE")
 	}
@@ -31,6 +40,9 @@ func TestFormat(t *testing.T) {
 		after string // also the name of the lock
 		call  func(context.Context) error
 	}{
+		{"Locks.Acquire", acquire("Locks.Acquire")},
+		{"Locks with Shared", acquire("Locks with Shared", concurrency.Shared())},
+		{"Locks with Permits", acquire("Locks with Permits", concurrency.Permits(2))},
 		{"Mutex.Lock", concurrency.NewMutex(s, "Mutex.Lock").Lock},
 		{"LocalMutex.Lock", concurrency.NewLocalMutex(s, "LocalMutex.Lock").Lock},
 		{"RWMutex.Lock", concurrency.NewRWMutex(s, "RWMutex.Lock").Lock},
@@ -49,7 +61,7 @@ func TestFormat(t *testing.T) {
 		for _, kv := range kvs {
 			key := strings.Replace(string(kv.Key), row.after, "NAME", 1)
 			key = strings.Replace(key, fmt.Sprintf("/%x", s.Lease()), "/LEASE", 1)
-			key = regexp.MustCompile("LEASE/[0-9a-f]+$").ReplaceAllString(key, "LEASE/RANDOM")
+			key = regexp.MustCompile("LEASE/[0-9a-f]+$").ReplaceAllString(key, "LEASE/NUMBER")
 			value, lease := "", "none"
 			if len(kv.Value) > 0 {
 				value = "`" + strings.Replace(string(kv.Value), first, "REVISION", 1) + "` "
