@@ -99,6 +99,9 @@ func BenchmarkScaleQueue(b *testing.B) {
 				for i := range waiters {
 					m := lib.session(b, client).mutex("lock")
 					waiters[i] = etcdtest.Go(func() error { return hold(ctx, m, func() {}) })
+					if i%100 == 0 { // etcd sorts the queue for each join, so too many at once time out
+						etcdtest.WaitKeys(b, c.admin, "lock/", i+2)
+					}
 				}
 				etcdtest.WaitKeys(b, c.admin, "lock/", len(waiters)+1)
 				etcdtest.Settle()

@@ -12,6 +12,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
+
+	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
 // each runs a sub-benchmark named key=value for each value.
@@ -61,6 +63,9 @@ func repeat(b *testing.B, workers int, d time.Duration, op operation) []time.Dur
 // throughput warms up connections and sessions, and then measures op.
 func (c cluster) throughput(b *testing.B, workers int, op operation) {
 	repeat(b, min(workers, 256), *window/10, op)
+	if c.user != "" {
+		etcdtest.Settle() // a new session logs in for its renewals in the background
+	}
 	c.measure(b, workers, op)
 }
 

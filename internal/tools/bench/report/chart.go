@@ -74,6 +74,7 @@ func newPanel(title string, ws workloads) (*plot.Plot, error) {
 	p.Title.Text, p.X.Label.Text, p.Y.Label.Text = title, "goroutines", "locks per second"
 	p.X.Scale, p.X.Tick.Marker, p.Y.Min = plot.LogScale{}, ticks, 0
 	p.Legend.Top, p.Legend.Left, p.Legend.TextStyle.Font.Size = true, true, 10
+	p.Legend.Padding, p.Legend.YPosition = 2, draw.PosCenter
 	grid := plotter.NewGrid()
 	grid.Vertical.Color, grid.Horizontal.Color = nil, color.Gray{Y: 230}
 	p.Add(grid)
