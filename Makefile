@@ -5,6 +5,8 @@ export LC_ALL := C
 export GOFLAGS += -buildvcs=false
 
 MODULES := . adapters examples internal/tools/bench internal/tools/modproxy
+# The older releases of etcd that are tested, oldest first.
+ETCDS := 3.5.36 3.6.17
 # The packages that a program gets when it imports the root package.
 LIBRARY = $(shell go list -deps -f '{{if and .Module .Module.Main}}{{.ImportPath}}{{end}}' .)
 TEST := go test -vet=off -ldflags='-s -w' -shuffle=on -timeout=20m
@@ -31,7 +33,7 @@ lines: ## the holders and waiters of the locks NAME='a b' in the etcd at ENDPOIN
 check: test checks ## test, and all other targets of this group
 
 checks:
-	@scripts/timed.sh lint api readme released installation alerts interop \
+	@scripts/timed.sh lint api readme released installation alerts interop oldest-client \
 		bench-quick virtual-quick chaos-quick race modules
 
 lint: ## formatting, linters and tidiness of all modules, and whether the mutants apply
@@ -55,6 +57,9 @@ alerts: ## the Prometheus alerts; needs promtool
 interop: ## the demonstration, the contract and etcdctl, with the etcd on PATH
 	scripts/interop.sh $(DEMOFLAGS)
 
+oldest-client: ## locks, elections and transactions with client 3.5 and the etcd on PATH
+	scripts/older-client.sh $(firstword $(ETCDS))
+
 bench-quick: ## every benchmark at a small size
 	cd internal/tools/bench && $(TEST) -short -bench . -window 1ms
 
@@ -77,7 +82,6 @@ modules: ## the same for the adapters and examples
 contracts: ## the contract tests of earlier releases, unchanged, against today's package; ONLY=commit
 	$(CHECK) -v -run 'TestContracts/$(ONLY)' ./internal/tests/released
 
-ETCDS := 3.5.36 3.6.17
 versions: $(ETCDS:%=version-%) ## older servers and clients of etcd, which it downloads
 
 version-%: .build/etcd/%/etcd
@@ -128,6 +132,6 @@ module: ## writes the last commit, or the tag VERSION=, to the folder TO=, which
 .build:
 	@mkdir -p $@
 
-.PHONY: help demo test lines check checks lint api readme released installation alerts interop \
+.PHONY: help demo test lines check checks lint api readme released installation alerts interop oldest-client \
 	bench-quick virtual-quick chaos-quick race modules contracts versions etcd-tests compat virtual \
 	chaos mutants fuzz bench peers module

@@ -15,3 +15,7 @@ eval "${steps//\/path\/to\/checkout/\"\$checkout\"}"
 
 [[ $(go list -f '{{.Dir}}' $client) == *"@$version" ]] || { echo "the client is no longer $version" >&2; exit 1; }
 go test -vet=off -count=1 -tags check .
+
+adapters=example.com/etcd/concurrency/adapters
+go mod edit -require $adapters@v0.0.0 -replace "$adapters=$checkout/adapters"
+go build -mod=mod $adapters/promlocks $adapters/otellocks
