@@ -64,8 +64,8 @@ func (l Leader) Vacant() bool { return l.Key == "" }
 // misses intermediate states, but never the latest one.
 //
 // Transient errors are retried. The last pair has the error that ended the iteration: ctx.Err(),
-// [context.Canceled] if the client was closed, or a permanent error from etcd. Nothing keeps running after
-// the loop.
+// [context.Canceled] if the client was closed, or a permanent error from etcd. The watch ends with the
+// loop, and its gRPC stream is closed 100 ms later unless another watch uses it.
 func (e *Election) Leaders(ctx context.Context) iter.Seq2[Leader, error] {
 	checkContext(ctx)
 	return e.observer().leaders(ctx)
@@ -182,7 +182,7 @@ func (o observer) leaders(ctx context.Context) iter.Seq2[Leader, error] {
 // error. It returns that error.
 func (o *observer) observe(ctx context.Context, out chan<- *v3.GetResponse) error {
 	o.state = stateOf(o.client)
-	defer o.state.watches.CloseIdle()
+	defer o.state.watches.ExpireIdle()
 	var prefetching sync.WaitGroup
 	defer prefetching.Wait()
 	bound, cancel := retry.UntilClosed(ctx, o.client)

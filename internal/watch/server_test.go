@@ -118,6 +118,10 @@ func TestStream_IsReused(t *testing.T) {
 			require.Equal(t, requests, f.requests.Load(), "an idle stream sends nothing")
 
 			f.watchBriefly(t.Context())
+			f.ExpireIdle()
+			pass(grace)
+			require.Zero(t, f.groups(), "after ExpireIdle")
+			f.watchBriefly(t.Context())
 			release()
 			require.Zero(t, f.groups(), "after release")
 			f.watchBriefly(t.Context())

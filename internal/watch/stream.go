@@ -77,29 +77,35 @@ type stream struct {
 	idle       *time.Timer   // ends it
 }
 
-// Retain keeps idle streams open for a minute instead of a moment, until release is called. release
-// calls [Watches.CloseIdle], and does nothing the second time.
+// Retain keeps idle streams open for a minute instead of a moment, until release is called.
+//
+// release leaves nothing of its caller running: it closes all idle streams, and the others close with
+// their last watch, unless they get a new one first. It does nothing the second time.
 func (ws *Watches) Retain() (release func()) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	ws.retained++
 	return sync.OnceFunc(func() {
 		ws.mu.Lock()
+		defer ws.mu.Unlock()
 		ws.retained--
-		ws.mu.Unlock()
-		ws.CloseIdle()
+		for _, streams := range ws.streams {
+			for _, st := range slices.Clone(streams) {
+				st.closing = true
+				st.closeIfIdle()
+			}
+		}
 	})
 }
 
-// CloseIdle closes the streams without watches, for callers who promise to leave nothing running.
-// The other streams close with their last watch, unless they get a new one first.
-func (ws *Watches) CloseIdle() {
+// ExpireIdle closes the idle streams in a moment, even if they are retained. A loop that follows at
+// once can reuse them, and a leak checker does not see them.
+func (ws *Watches) ExpireIdle() {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	for _, streams := range ws.streams {
-		for _, st := range slices.Clone(streams) {
-			st.closing = true
-			st.closeIfIdle()
+		for _, st := range streams {
+			st.idle.Reset(grace)
 		}
 	}
 }

@@ -538,3 +538,26 @@ func TestNothingIsLeftOnTheServers(t *testing.T) {
 	w.Stop()
 	cluster.WaitWatchers(t, 0)
 }
+
+// A gRPC proxy merges equal watches, and assigns IDs of its own.
+func TestWatch_ThroughAGRPCProxy(t *testing.T) {
+	cluster := etcdtest.New(t)
+	c := etcdtest.Dial(t, etcdtest.GRPCProxy(t, cluster.Endpoints()...))
+	watches := NewWatches(c, retry.NewClient(c))
+	keys := []string{"a", "b", "c"}
+	var all []*Watcher
+	for _, key := range slices.Repeat(keys, 10) {
+		watches.Watch(t.Context(), time.Minute, "stopped", 0).Stop()
+		w := watches.Watch(t.Context(), time.Minute, key, 0)
+		defer w.Stop()
+		all = append(all, w)
+	}
+	created(t, all)
+	for _, key := range keys {
+		_, err := c.Put(t.Context(), key, "")
+		require.NoError(t, err)
+	}
+	for _, w := range all {
+		require.Equal(t, w.Key, string(next(w).Events[0].Kv.Key))
+	}
+}

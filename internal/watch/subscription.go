@@ -19,13 +19,12 @@ type spec struct {
 }
 
 // interruption is the reason why events may have been missed.
-type interruption string
+type interruption int
 
 const (
-	broken       interruption = "the watch broke"
-	disconnected interruption = "the connection was lost"
-	refused      interruption = "the server refused a request"
-	contradicted interruption = "the store contradicts a fact"
+	broken       interruption = iota // the watch has ended, or its stream has failed a probe
+	disconnected                     // the gRPC stream has ended
+	refused                          // a server has refused the watch or its audit
 )
 
 // subscriber is the user of a subscription. Its methods are called with Watches.mu held.
@@ -106,7 +105,7 @@ func (s *subscription) fail(why interruption) {
 	if time.Since(s.began) > retry.MaxPause {
 		s.failures = 0 // the watch had worked
 	}
-	time.AfterFunc(retry.Jitter(min(10*time.Millisecond<<min(s.failures, 10), retry.MaxPause)), func() {
+	time.AfterFunc(retry.Backoff(s.failures), func() {
 		s.all.mu.Lock()
 		defer s.all.mu.Unlock()
 		if s.stopped || s.all.conn.Ctx().Err() != nil {

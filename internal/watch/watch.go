@@ -44,13 +44,6 @@ func NewWatches(client *v3.Client, conn *retry.Client) *Watches {
 	}
 }
 
-// New is NewWatches with a retry budget of its own.
-func New(client *v3.Client, redial func()) *Watches {
-	ws := NewWatches(client, retry.NewClient(client))
-	ws.redial = redial
-	return ws
-}
-
 // Watcher delivers the responses of one or more watches, which are created again when they break.
 type Watcher struct {
 	Key string // of the first watch
@@ -193,13 +186,17 @@ func (w *Watcher) drain() {
 	w.all.mu.Unlock()
 }
 
-func (w *Watcher) interrupted(why interruption) {
+func (w *Watcher) interrupted(interruption) {
 	// During an outage the user is busy with one read, and needs no reminder for each failure.
-	if n := len(w.backlog); n > 1 && w.backlog[n-1].CancelReason == string(why) {
+	if n := len(w.backlog); n > 1 && w.backlog[n-1].Canceled {
 		return
 	}
-	w.receive(v3.WatchResponse{Canceled: true, CancelReason: string(why)})
+	w.receive(v3.WatchResponse{Canceled: true})
 }
+
+// contradiction is the CompactRevision that marks a response for [Contradicted]. client/v3 3.5 has
+// no field for a reason.
+const contradiction = -1
 
 // contradict restarts the watches, which may be waiting for a revision of a replaced store, unless
 // an event that was in flight makes the user give up the fact.
@@ -211,7 +208,7 @@ func (w *Watcher) contradict(f Fact) {
 			return
 		}
 		w.subs[0].facts = nil
-		w.interrupted(contradicted)
+		w.receive(v3.WatchResponse{Canceled: true, CompactRevision: contradiction})
 		for _, s := range w.subs {
 			s.restart()
 		}
@@ -227,7 +224,7 @@ func Missed(resp v3.WatchResponse, rev int64) bool {
 
 // Contradicted reports whether a response says that a fact given to [Watcher.Expect] is false. Such
 // a response has Canceled set.
-func Contradicted(resp v3.WatchResponse) bool { return resp.CancelReason == string(contradicted) }
+func Contradicted(resp v3.WatchResponse) bool { return resp.CompactRevision == contradiction }
 
 // HeaderAt returns a copy of the header with another revision.
 func HeaderAt(h *pb.ResponseHeader, rev int64) *pb.ResponseHeader {
