@@ -1,7 +1,6 @@
 package concurrency
 
 import (
-	"context"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -83,14 +82,4 @@ func (s *clientState) keepStreams() {
 // caller returns a Caller for requests that do not end with a lease.
 func (s *clientState) caller(patience time.Duration, trace *tracing) *retry.Caller {
 	return &retry.Caller{Client: s.conn, Patience: patience, OnRetry: trace.repeated}
-}
-
-// onRetry returns the function that [retry.Do] calls when a call that was made for ctx is sent again. If the
-// client has no connection, it dials at once, because the first call would wait until gRPC tries again.
-func (s *clientState) onRetry(ctx context.Context, trace *tracing) func(error) {
-	s.conn.Connect()
-	return func(err error) {
-		s.conn.Redial()
-		trace.repeated(ctx, err)
-	}
 }
