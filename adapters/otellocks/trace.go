@@ -1,7 +1,7 @@
-// Package otellocks makes OpenTelemetry spans of waiting for locks and of holding them:
+// Package otellocks records OpenTelemetry spans for the time spent waiting for locks and holding them:
 //
 //	trace := otellocks.Trace(otel.GetTracerProvider())
-//	session, err := concurrency.NewSession(client, concurrency.WithTrace(trace))
+//	locks := concurrency.NewLocks(client, concurrency.WithTrace(trace))
 package otellocks
 
 import (
@@ -16,32 +16,39 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/adapters/internal/text"
 )
 
 // Trace returns a trace for [concurrency.WithTrace] and [concurrency.WithSTMTrace].
 //
-// Each acquisition of a lock, or campaign in an election, makes a span "lock wait". When it has succeeded, a span
-// "lock hold" follows, which ends when the lock is released or lost. Both are children of the span in the context
-// that was given to the acquisition. Their attributes are lock.name, lock.token and etcd.lease.
+// Each acquisition of a lock and each campaign in an election records a span "lock wait". If it
+// succeeds, a span "lock hold" follows, which ends when the lock is released or lost. Both are
+// children of the span in the context of the acquisition. Their attributes are lock.name, and where
+// they apply lock.token, lock.election, etcd.lease and reason. Invalid UTF-8 is escaped.
 //
-// Calls to etcd that were repeated and attempts of transactions are events of the span in their context.
+// Retried requests and transaction attempts are events of the span in their context.
 func Trace(provider trace.TracerProvider) *concurrency.Trace {
 	t := &tracer{
 		Tracer: provider.Tracer("example.com/etcd/concurrency/adapters/otellocks"),
-		held:   map[ownership]hold{},
+		held:   map[uint64]hold{},
 	}
 	return &concurrency.Trace{
-		Acquired: t.acquired,
-		GaveUp:   t.gaveUp,
-		Released: t.ended,
-		Lost:     t.ended,
+		Acquired:   t.acquired,
+		Reacquired: func(e concurrency.LineEvent) { t.waited(e, time.Now()).End() },
+		GaveUp:     t.gaveUp,
+		Released:   t.ended,
+		Lost:       t.ended,
 		Repeated: func(e concurrency.CallEvent) {
 			trace.SpanFromContext(e.Ctx).AddEvent("call to etcd repeated", trace.WithAttributes(reason(e.Err)))
 		},
 		Attempt: func(a concurrency.Attempt) {
 			attrs := []attribute.KeyValue{attribute.Int("transaction.attempt", a.Number)}
 			if a.Err != nil {
-				attrs = append(attrs, reason(a.Err), attribute.StringSlice("transaction.keys", a.Keys))
+				keys := make([]string, len(a.Keys))
+				for i, key := range a.Keys {
+					keys[i] = text.Valid(key)
+				}
+				attrs = append(attrs, reason(a.Err), attribute.StringSlice("transaction.keys", keys))
 			}
 			trace.SpanFromContext(a.Ctx).AddEvent("transaction attempted", trace.WithAttributes(attrs...))
 		},
@@ -52,13 +59,7 @@ type tracer struct {
 	trace.Tracer
 
 	mu   sync.Mutex
-	held map[ownership]hold
-}
-
-type ownership struct {
-	lease clientv3.LeaseID
-	key   string
-	token int64
+	held map[uint64]hold // by LineEvent.ID
 }
 
 type hold struct {
@@ -72,15 +73,15 @@ func (t *tracer) acquired(e concurrency.LineEvent) {
 	_, span := t.Start(e.Ctx, "lock hold", trace.WithTimestamp(now), trace.WithAttributes(attributes(e)...))
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.held[ownership{e.Lease, e.Key, e.Token}] = hold{span, now}
+	t.held[e.ID] = hold{span, now}
 }
 
 func (t *tracer) gaveUp(e concurrency.LineEvent) {
 	now := time.Now()
 	span := t.waited(e, now)
-	// That a lock is taken is a normal answer to TryLock.
+	// A busy lock is a normal result of TryLock and MaxWait.
 	if !errors.Is(e.Err, concurrency.ErrLocked) {
-		span.SetStatus(codes.Error, e.Err.Error())
+		span.SetStatus(codes.Error, text.Valid(e.Err.Error()))
 	}
 	span.SetAttributes(reason(e.Err))
 	span.End(trace.WithTimestamp(now))
@@ -95,10 +96,9 @@ func (t *tracer) waited(e concurrency.LineEvent, now time.Time) trace.Span {
 
 // ended ends the span of a lock that was released or lost.
 func (t *tracer) ended(e concurrency.LineEvent) {
-	id := ownership{e.Lease, e.Key, e.Token}
 	t.mu.Lock()
-	held, found := t.held[id]
-	delete(t.held, id)
+	held, found := t.held[e.ID]
+	delete(t.held, e.ID)
 	t.mu.Unlock()
 	if !found { // it was acquired while events were dropped
 		return
@@ -106,16 +106,19 @@ func (t *tracer) ended(e concurrency.LineEvent) {
 	if e.Err != nil {
 		held.span.SetAttributes(reason(e.Err))
 		if errors.Is(e.Err, concurrency.ErrSessionExpired) {
-			held.span.SetStatus(codes.Error, e.Err.Error())
+			held.span.SetStatus(codes.Error, text.Valid(e.Err.Error()))
 		}
 	}
 	held.span.End(trace.WithTimestamp(held.since.Add(e.Held)))
 }
 
 func attributes(e concurrency.LineEvent) []attribute.KeyValue {
-	attrs := []attribute.KeyValue{
-		attribute.String("lock.name", e.Name),
-		attribute.String("etcd.lease", strconv.FormatInt(int64(e.Lease), 16)),
+	attrs := []attribute.KeyValue{attribute.String("lock.name", text.Valid(e.Name))}
+	if e.Lease != clientv3.NoLease {
+		attrs = append(attrs, attribute.String("etcd.lease", strconv.FormatInt(int64(e.Lease), 16)))
+	}
+	if e.Election {
+		attrs = append(attrs, attribute.Bool("lock.election", true))
 	}
 	if e.Token != 0 {
 		attrs = append(attrs, attribute.Int64("lock.token", e.Token))
@@ -123,4 +126,4 @@ func attributes(e concurrency.LineEvent) []attribute.KeyValue {
 	return attrs
 }
 
-func reason(err error) attribute.KeyValue { return attribute.String("reason", err.Error()) }
+func reason(err error) attribute.KeyValue { return attribute.String("reason", text.Valid(err.Error())) }

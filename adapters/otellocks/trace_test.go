@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.opentelemetry.io/otel/attribute"
@@ -13,6 +14,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/adapters/otellocks"
+	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
@@ -35,7 +37,7 @@ func attr(span tracetest.SpanStub, key attribute.Key) any {
 	return nil
 }
 
-func TestSpans(t *testing.T) {
+func TestTrace_Mutex(t *testing.T) {
 	exporter := tracetest.NewInMemoryExporter()
 	provider := sdk.NewTracerProvider(sdk.WithSyncer(exporter))
 	client := etcdtest.New(t).Client(t)
@@ -91,7 +93,7 @@ func TestSpans(t *testing.T) {
 	require.Equal(t, "transaction attempted", events[0].Name)
 }
 
-func TestWaitThatFails(t *testing.T) {
+func TestTrace_FailedWait(t *testing.T) {
 	exporter := tracetest.NewInMemoryExporter()
 	client := etcdtest.New(t).Client(t)
 	s, err := concurrency.NewSession(client,
@@ -103,4 +105,52 @@ func TestWaitThatFails(t *testing.T) {
 	require.Equal(t, context.Canceled, concurrency.NewMutex(s, "report").Lock(ctx))
 	require.Equal(t, codes.Error, spans(exporter, "lock wait")[0].Status.Code)
 	require.Empty(t, spans(exporter, "lock hold"))
+}
+
+func TestTrace_Locks(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		exporter := tracetest.NewInMemoryExporter()
+		provider := sdk.NewTracerProvider(sdk.WithSyncer(exporter))
+		client, _ := etcd.Client()
+		locks := concurrency.NewLocks(client, concurrency.WithTrace(otellocks.Trace(provider)))
+		ctx, request := provider.Tracer("test").Start(t.Context(), "request")
+		do := func() error {
+			return locks.Do(ctx, "report", func(context.Context, *concurrency.Held) error {
+				time.Sleep(9 * time.Second)
+				return nil
+			})
+		}
+		other := etcdtest.Go(do)
+		require.NoError(t, do())
+		require.NoError(t, other.Wait(t))
+		require.NoError(t, locks.Close(ctx))
+
+		waits, holds := spans(exporter, "lock wait"), spans(exporter, "lock hold")
+		require.Len(t, waits, 2)
+		require.Len(t, holds, 2)
+		for _, span := range append(holds, waits[1]) {
+			require.Equal(t, request.SpanContext().SpanID(), span.Parent.SpanID())
+			require.InDelta(t, 9, span.EndTime.Sub(span.StartTime).Seconds(), 0.1, span.Name)
+		}
+	})
+}
+
+// OTLP drops a whole batch of spans if one of its strings is not UTF-8.
+func TestTrace_InvalidUTF8(t *testing.T) {
+	exporter := tracetest.NewInMemoryExporter()
+	provider := sdk.NewTracerProvider(sdk.WithSyncer(exporter))
+	trace := otellocks.Trace(provider)
+	ctx, request := provider.Tracer("test").Start(t.Context(), "request")
+	const name = "orders/\xff"
+	err := fmt.Errorf("no %s", name)
+	trace.GaveUp(concurrency.LineEvent{Ctx: ctx, Name: name, Err: err})
+	trace.Attempt(concurrency.Attempt{Ctx: ctx, Keys: []string{name}, Err: err})
+	request.End()
+
+	wait := spans(exporter, "lock wait")[0]
+	require.Equal(t, `orders/\xff`, attr(wait, "lock.name"))
+	require.Equal(t, `no orders/\xff`, attr(wait, "reason"))
+	require.Equal(t, `no orders/\xff`, wait.Status.Description)
+	require.Contains(t, spans(exporter, "request")[0].Events[0].Attributes,
+		attribute.StringSlice("transaction.keys", []string{`orders/\xff`}))
 }

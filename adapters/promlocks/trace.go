@@ -1,187 +1,96 @@
-// Package promlocks has Prometheus metrics of locks, sessions and transactions:
+// Package promlocks exports Prometheus metrics for locks, elections, sessions and transactions:
 //
 //	trace := promlocks.Trace(prometheus.DefaultRegisterer, nil)
-//	session, err := concurrency.NewSession(client, concurrency.WithTrace(trace))
+//	locks := concurrency.NewLocks(client, concurrency.WithTrace(trace))
+//
+// The file alerts.yml in this directory has alerting rules for them.
 package promlocks
 
 import (
-	"context"
-	"errors"
-	"maps"
-	"math"
-	"sync"
-	"time"
-
 	"github.com/prometheus/client_golang/prometheus"
-	clientv3 "go.etcd.io/etcd/client/v3"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"example.com/etcd/concurrency"
 )
 
-// Trace registers metrics and returns the trace that keeps them, for [concurrency.WithTrace] and
-// [concurrency.WithSTMTrace]. Call it once and use the trace for all sessions and transactions of a process,
-// because it panics if the metrics are registered already. An election counts as a lock.
+// Trace registers the metrics and returns a trace that updates them, for [concurrency.WithTrace] and
+// [concurrency.WithSTMTrace]. Call it once and use the trace throughout the process. It panics if
+// registry is nil or already has the metrics.
 //
-//	lock_wait_seconds{name}          histogram: from the call to the acquisition
-//	lock_hold_seconds{name}          histogram: from the acquisition to the release or the loss
-//	lock_acquired_total{name}        locks acquired
-//	lock_lost_total{name,cause}      locks lost: deadline, lease gone, key deleted, client closed, session closed
-//	lock_waiting                     locks that are waited for
-//	lock_session_left_seconds        until the first session ends if no renewal is answered
-//	lock_renewals_failed_total       renewals that have failed or were not answered in time
-//	lock_calls_repeated_total        calls to etcd that were sent again
+// For locks and elections:
+//
+//	lock_wait_seconds{name}          histogram: time from the call to the acquisition
+//	lock_hold_seconds{name}          histogram: time from the acquisition to the release or loss
+//	lock_acquired_total{name}        successful acquisitions
+//	lock_failed_total{name,reason}   failed acquisitions
+//	lock_lost_total{name,cause}      locks lost before they were released
+//	lock_waiting                     calls that are waiting for another holder
 //	lock_keys_left_behind            keys of failed calls that still block a lock
-//	stm_attempts_total{outcome}      attempts of transactions: committed, conflict, blocked, failed
 //
-// lock_session_left_seconds is +Inf before the first renewal.
+// Only for locks, or only for elections:
 //
-// The label name is what the function label returns for the name of a lock. Prometheus keeps a time series for
-// each label, so label should map names that contain IDs to a few groups. If it is nil, the names are the labels.
+//	lock_held{name}                  locks currently held
+//	lock_longest_hold_seconds{name}  age of the oldest current hold
+//	lock_longest_wait_seconds{name}  age of the oldest acquisition in progress
+//	election_leading{name}           1 on the leader, 0 on a standby
+//
+// For sessions and transactions:
+//
+//	lock_session_left_seconds        time until the first session expires unless it is renewed
+//	lock_sessions_lost_total         sessions that expired or were revoked
+//	lock_renewals_failed_total       renewals that failed or timed out
+//	lock_calls_repeated_total        requests to etcd that were retried
+//	stm_attempts_total{outcome}      transaction attempts
+//
+// lock_session_left_seconds is 0 after a session was lost or could not be opened, until a session is
+// opened or renewed. Otherwise it is +Inf while there is no session.
+//
+// The function label maps the name of a lock to the value of the label "name". Each value costs about
+// 40 time series, so it should map names that contain IDs to a few groups. If label is nil, the first
+// 100 names of locks and the first 100 of elections are used as they are. Further names, and names
+// longer than 256 bytes, become "(other)". Invalid UTF-8 is always escaped.
 func Trace(registry prometheus.Registerer, label func(name string) string) *concurrency.Trace {
-	if label == nil {
-		label = func(name string) string { return name }
+	if registry == nil {
+		panic("concurrency: promlocks.Trace: nil registry")
 	}
-	m := newMetrics(registry)
+	locks, sessions := newLockMetrics(registry, label), newSessionMetrics(registry)
+	renewalsFailed := counter(registry, "lock_renewals_failed_total", "Renewals that failed or timed out.")
+	retries := counter(registry, "lock_calls_repeated_total", "Requests to etcd that were retried.")
+	attempts := counterVec(registry, "stm_attempts_total", "Attempts of transactions.", "outcome")
 	return &concurrency.Trace{
-		Waiting: func(e concurrency.LineEvent) { m.set(m.waiting, e, true) },
-		GaveUp:  func(e concurrency.LineEvent) { m.set(m.waiting, e, false) },
-		Acquired: func(e concurrency.LineEvent) {
-			m.set(m.waiting, e, false)
-			name := label(e.Name)
-			m.acquired.WithLabelValues(name).Inc()
-			m.wait.WithLabelValues(name).Observe(e.Waited.Seconds())
-			// Alerts see the first loss only if the counter existed before.
-			for _, c := range causes {
-				m.lost.WithLabelValues(name, c.label)
-			}
-		},
-		Released: func(e concurrency.LineEvent) { m.hold.WithLabelValues(label(e.Name)).Observe(e.Held.Seconds()) },
-		Lost: func(e concurrency.LineEvent) {
-			m.hold.WithLabelValues(label(e.Name)).Observe(e.Held.Seconds())
-			m.lost.WithLabelValues(label(e.Name), causeLabel(e.Err)).Inc()
-		},
-		LeftBehind: func(e concurrency.LineEvent) { m.set(m.leftBehind, e, true) },
-		CleanedUp:  func(e concurrency.LineEvent) { m.set(m.leftBehind, e, false) },
-		Renewed: func(e concurrency.SessionEvent) {
-			m.mu.Lock()
-			defer m.mu.Unlock()
-			m.deadlines[e.Lease] = time.Now().Add(e.Left)
-		},
-		RenewalFailed: func(concurrency.SessionEvent) { m.renewalsFailed.Inc() },
-		Ended:         m.ended,
-		Repeated:      func(concurrency.CallEvent) { m.callsRepeated.Inc() },
-		Attempt:       func(a concurrency.Attempt) { m.attempts.WithLabelValues(outcome(a.Err)).Inc() },
+		Requested:     locks.onRequested,
+		Waiting:       locks.onWaiting,
+		Acquired:      locks.onAcquired,
+		Reacquired:    locks.onReacquired,
+		GaveUp:        locks.onGaveUp,
+		Released:      locks.onReleased,
+		Lost:          locks.onLost,
+		Opened:        sessions.onAlive,
+		Renewed:       sessions.onAlive,
+		OpenFailed:    sessions.onOpenFailed,
+		Ended:         sessions.onEnded,
+		LeftBehind:    sessions.onLeftBehind,
+		CleanedUp:     sessions.onCleanedUp,
+		RenewalFailed: func(concurrency.SessionEvent) { renewalsFailed.Inc() },
+		Repeated:      func(concurrency.CallEvent) { retries.Inc() },
+		Attempt:       func(a concurrency.Attempt) { attempts.WithLabelValues(outcome(a.Err)).Inc() },
 	}
 }
 
-type metrics struct {
-	wait, hold                    *prometheus.HistogramVec
-	acquired, lost, attempts      *prometheus.CounterVec
-	renewalsFailed, callsRepeated prometheus.Counter
-
-	mu                  sync.Mutex
-	waiting, leftBehind map[key]bool
-	deadlines           map[clientv3.LeaseID]time.Time // of sessions that were renewed
+func counter(registry prometheus.Registerer, name, help string) prometheus.Counter {
+	return promauto.With(registry).NewCounter(prometheus.CounterOpts{Name: name, Help: help})
 }
 
-type key struct {
-	lease clientv3.LeaseID
-	name  string
+func counterVec(registry prometheus.Registerer, name, help string, labels ...string) *prometheus.CounterVec {
+	return promauto.With(registry).NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
 }
 
-func newMetrics(registry prometheus.Registerer) *metrics {
-	histogram := func(name, help string) *prometheus.HistogramVec {
-		return prometheus.NewHistogramVec(prometheus.HistogramOpts{
-			Name: name, Help: help, Buckets: prometheus.ExponentialBuckets(0.001, 4, 10), // up to 262 s
-		}, []string{"name"})
-	}
-	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
-		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
-	}
-	m := &metrics{
-		wait:     histogram("lock_wait_seconds", "Time from the call to the acquisition of the lock."),
-		hold:     histogram("lock_hold_seconds", "Time from the acquisition of the lock to its release or loss."),
-		acquired: counter("lock_acquired_total", "Locks acquired.", "name"),
-		lost:     counter("lock_lost_total", "Locks lost before they were released.", "name", "cause"),
-		attempts: counter("stm_attempts_total", "Attempts of transactions.", "outcome"),
-		renewalsFailed: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "lock_renewals_failed_total", Help: "Renewals that have failed or were not answered in time.",
-		}),
-		callsRepeated: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "lock_calls_repeated_total", Help: "Calls to etcd that were sent again.",
-		}),
-		waiting: map[key]bool{}, leftBehind: map[key]bool{}, deadlines: map[clientv3.LeaseID]time.Time{},
-	}
-	gauge := func(name, help string, value func() float64) prometheus.Collector {
-		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 {
-			m.mu.Lock()
-			defer m.mu.Unlock()
-			return value()
-		})
-	}
-	registry.MustRegister(m.wait, m.hold, m.acquired, m.lost, m.attempts, m.renewalsFailed, m.callsRepeated,
-		gauge("lock_waiting", "Locks that are waited for.", func() float64 { return float64(len(m.waiting)) }),
-		gauge("lock_keys_left_behind", "Keys of failed calls that still block a lock.", func() float64 {
-			return float64(len(m.leftBehind))
-		}),
-		gauge("lock_session_left_seconds", "Time until the first session ends if no renewal is answered.", func() float64 {
-			left := math.Inf(1)
-			for _, deadline := range m.deadlines {
-				left = min(left, time.Until(deadline).Seconds())
-			}
-			return left
-		}))
-	return m
+func gaugeFunc(registry prometheus.Registerer, name, help string, value func() float64) {
+	promauto.With(registry).NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, value)
 }
 
-// set adds the key of the event to the keys, or removes it.
-func (m *metrics) set(keys map[key]bool, e concurrency.LineEvent, present bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if present {
-		keys[key{e.Lease, e.Key}] = true
-	} else {
-		delete(keys, key{e.Lease, e.Key})
-	}
-}
-
-// ended forgets a session. Its keys are deleted with its lease.
-func (m *metrics) ended(e concurrency.SessionEvent) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	delete(m.deadlines, e.Lease)
-	maps.DeleteFunc(m.leftBehind, func(k key, _ bool) bool { return k.lease == e.Lease })
-}
-
-// causes has the labels for why a lock was lost. ErrClientClosed wraps context.Canceled, so it comes first.
-var causes = []struct {
-	err   error
-	label string
-}{
-	{concurrency.ErrDeadline, "deadline"},
-	{concurrency.ErrLeaseGone, "lease gone"},
-	{concurrency.ErrKeyDeleted, "key deleted"},
-	{concurrency.ErrClientClosed, "client closed"},
-	{context.Canceled, "session closed"},
-}
-
-func causeLabel(err error) string {
-	for _, c := range causes {
-		if errors.Is(err, c.err) {
-			return c.label
-		}
-	}
-	return "other"
-}
-
-func outcome(err error) string {
-	switch err {
-	case nil:
-		return "committed"
-	case concurrency.ErrConflict:
-		return "conflict"
-	case concurrency.ErrBlocked:
-		return "blocked"
-	}
-	return "failed"
+func histogramVec(registry prometheus.Registerer, name, help string) *prometheus.HistogramVec {
+	return promauto.With(registry).NewHistogramVec(prometheus.HistogramOpts{
+		Name: name, Help: help, Buckets: prometheus.ExponentialBuckets(0.001, 4, 10), // up to 262 s
+	}, []string{"name"})
 }

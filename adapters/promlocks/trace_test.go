@@ -3,6 +3,7 @@ package promlocks_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"strings"
 	"testing"
@@ -14,25 +15,11 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/adapters/promlocks"
+	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
-// value returns the value of a gauge or counter without labels.
-func value(t *testing.T, registry *prometheus.Registry, name string) float64 {
-	t.Helper()
-	families, err := registry.Gather()
-	require.NoError(t, err)
-	for _, family := range families {
-		if family.GetName() == name {
-			metric := family.GetMetric()[0]
-			return metric.GetGauge().GetValue() + metric.GetCounter().GetValue()
-		}
-	}
-	require.Fail(t, "no such metric", name)
-	return 0
-}
-
-func TestLocks(t *testing.T) {
+func TestTrace_Mutex(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	trace := promlocks.Trace(registry, func(name string) string {
 		group, _, _ := strings.Cut(name, "/")
@@ -84,7 +71,7 @@ stm_attempts_total{outcome="committed"} 2
 	require.Equal(t, 2, count)
 }
 
-func TestSessions(t *testing.T) {
+func TestTrace_Sessions(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	trace := promlocks.Trace(registry, nil)
 	left := func() float64 { return value(t, registry, "lock_session_left_seconds") }
@@ -106,7 +93,7 @@ func TestSessions(t *testing.T) {
 	require.EqualValues(t, 1, value(t, registry, "lock_calls_repeated_total"))
 }
 
-func TestLabels(t *testing.T) {
+func TestTrace_ErrorLabels(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	trace := promlocks.Trace(registry, nil)
 	for _, err := range []error{concurrency.ErrClientClosed, context.Canceled, errors.New("unknown")} {
@@ -128,4 +115,109 @@ stm_attempts_total{outcome="committed"} 1
 stm_attempts_total{outcome="conflict"} 1
 stm_attempts_total{outcome="failed"} 1
 `), "lock_lost_total", "stm_attempts_total"))
+}
+
+func TestTrace_HoldsAndWaitsInProgress(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		r, ctx := newReplica(t, etcd), t.Context()
+		held, err := r.locks.Acquire(ctx, "a")
+		require.NoError(t, err)
+		for _, wait := range []time.Duration{0, 10 * time.Second, 10 * time.Second} {
+			_, err = r.locks.Acquire(ctx, "a", concurrency.MaxWait(wait))
+			require.ErrorIs(t, err, concurrency.ErrLocked)
+		}
+		waiter := etcdtest.Go(func() error {
+			return r.locks.Do(ctx, "a", func(context.Context, *concurrency.Held) error { return nil })
+		})
+		time.Sleep(time.Minute)
+		require.InDelta(t, 80, value(t, r.registry, `lock_longest_hold_seconds{name="a"}`), 1)
+		require.Subset(t, scrape(t, r.registry), map[string]float64{
+			`lock_waiting`:                                 1,
+			`lock_held{name="a"}`:                          1,
+			`lock_longest_wait_seconds{name="a"}`:          60,
+			`lock_failed_total{name="a",reason="locked"}`:  1,
+			`lock_failed_total{name="a",reason="timeout"}`: 2,
+		})
+
+		require.NoError(t, held.Release(ctx))
+		require.NoError(t, waiter.Wait(t))
+		require.Subset(t, scrape(t, r.registry), map[string]float64{
+			`lock_waiting`:                        0,
+			`lock_held{name="a"}`:                 0,
+			`lock_longest_wait_seconds{name="a"}`: 0,
+			`lock_longest_hold_seconds{name="a"}`: 0,
+			`lock_acquired_total{name="a"}`:       2,
+		})
+	})
+}
+
+func TestTrace_Election(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		const leading = `election_leading{name="job"}`
+		r, ctx := newReplica(t, etcd), t.Context()
+		session, err := r.locks.Session(ctx)
+		require.NoError(t, err)
+		_, err = r.client.Put(ctx, "job/rival", "")
+		require.NoError(t, err)
+		e := concurrency.NewElection(session, "job")
+		campaign := etcdtest.Go(func() error { return e.Campaign(ctx, "") })
+		etcdtest.RequireBlocked(t, campaign)
+		require.Zero(t, value(t, r.registry, leading))
+		require.NotContains(t, scrape(t, r.registry), `lock_longest_wait_seconds{name="job"}`)
+
+		_, err = r.client.Delete(ctx, "job/rival")
+		require.NoError(t, err)
+		require.NoError(t, campaign.Wait(t))
+		require.NoError(t, e.Campaign(ctx, "again"))
+		require.EqualValues(t, 1, value(t, r.registry, leading))
+		require.NoError(t, e.Resign(ctx))
+		require.NotContains(t, scrape(t, r.registry), leading)
+	})
+}
+
+func TestTrace_LostSession(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		r := newReplica(t, etcd)
+		left := func() float64 { return value(t, r.registry, "lock_session_left_seconds") }
+		r.revokeSession(t)
+		time.Sleep(time.Minute)
+		require.InDelta(t, 8, left(), 2)
+		r.network.Stall(2 * time.Minute)
+		time.Sleep(time.Minute)
+		require.Zero(t, left())
+		time.Sleep(2 * time.Minute)
+		require.InDelta(t, 8, left(), 2)
+		require.EqualValues(t, 2, value(t, r.registry, "lock_sessions_lost_total"))
+		require.NoError(t, r.locks.Close(t.Context()))
+		require.Equal(t, math.Inf(1), left())
+	})
+}
+
+func TestTrace_NamesAreBounded(t *testing.T) {
+	registry := prometheus.NewRegistry()
+	trace := promlocks.Trace(registry, nil)
+	lock := func(name string) {
+		trace.Acquired(concurrency.LineEvent{Name: name})
+		trace.Released(concurrency.LineEvent{Name: name})
+	}
+	lock(strings.Repeat("long", 100))
+	for i := range 10000 {
+		lock(fmt.Sprint(i))
+	}
+	lock("99")
+	require.Equal(t, 101, testutil.CollectAndCount(registry, "lock_hold_seconds"))
+	trace.Acquired(concurrency.LineEvent{Name: "job", Election: true})
+	require.Subset(t, scrape(t, registry), map[string]float64{
+		`lock_acquired_total{name="99"}`:      2,
+		`lock_acquired_total{name="(other)"}`: 9901,
+		`election_leading{name="job"}`:        1,
+	})
+}
+
+func TestTrace_InvalidUTF8(t *testing.T) {
+	for _, label := range []func(string) string{nil, strings.TrimSpace} {
+		registry := prometheus.NewRegistry()
+		promlocks.Trace(registry, label).Acquired(concurrency.LineEvent{Name: "é/\xff"})
+		require.EqualValues(t, 1, value(t, registry, `lock_held{name="é/\\xff"}`))
+	}
 }

@@ -1,0 +1,145 @@
+package promlocks
+
+import (
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"example.com/etcd/concurrency"
+)
+
+var (
+	waitingDesc     = gaugeDesc("lock_waiting", "Calls that are waiting for another holder.")
+	heldDesc        = gaugeDesc("lock_held", "Locks currently held.", "name")
+	longestHoldDesc = gaugeDesc("lock_longest_hold_seconds", "Age of the oldest current hold.", "name")
+	longestWaitDesc = gaugeDesc("lock_longest_wait_seconds", "Age of the oldest acquisition in progress.", "name")
+	leadingDesc     = gaugeDesc("election_leading", "1 on the leader, 0 on a standby.", "name")
+)
+
+func gaugeDesc(name, help string, labels ...string) *prometheus.Desc {
+	return prometheus.NewDesc(name, help, labels, nil)
+}
+
+// activity tracks the acquisitions and holds in progress. It computes their gauges at each scrape,
+// because a stuck holder or waiter causes no events.
+type activity struct {
+	mu           sync.Mutex
+	acquisitions map[uint64]acquisition // by LineEvent.ID
+	// showIdle has every group seen so far, and whether to export it while nothing is in progress. An
+	// election that the program has left on purpose is not exported, since it needs no leader.
+	showIdle map[group]bool
+}
+
+// A group is the locks, or the elections, that share a label.
+type group struct {
+	name     string
+	election bool
+}
+
+type phase int
+
+const (
+	requested phase = iota
+	waiting         // for another holder
+	holding
+)
+
+type acquisition struct {
+	group
+	phase phase
+	since time.Time // start of the hold, or else of the call
+}
+
+func newActivity() *activity {
+	return &activity{acquisitions: map[uint64]acquisition{}, showIdle: map[group]bool{}}
+}
+
+// enter starts the clock of a call or a hold. It reports whether the group is new.
+func (a *activity) enter(id uint64, g group, p phase) (first bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.acquisitions[id] = acquisition{g, p, time.Now()}
+	_, seen := a.showIdle[g]
+	a.showIdle[g] = !g.election
+	return !seen
+}
+
+func (a *activity) wait(id uint64) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if acq, ok := a.acquisitions[id]; ok {
+		acq.phase = waiting
+		a.acquisitions[id] = acq
+	}
+}
+
+// leave forgets an acquisition that has ended with err, and returns its last phase.
+func (a *activity) leave(id uint64, err error) phase {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	acq := a.acquisitions[id]
+	delete(a.acquisitions, id)
+	if acq.election {
+		a.showIdle[acq.group] = errors.Is(err, concurrency.ErrSessionExpired)
+	}
+	return acq.phase
+}
+
+// summary is the current state of a group.
+type summary struct {
+	waiting, held            int
+	longestWait, longestHold time.Duration
+}
+
+func (a *activity) summarize() map[group]summary {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	summaries := map[group]summary{}
+	for g, show := range a.showIdle {
+		if show {
+			summaries[g] = summary{}
+		}
+	}
+	for _, acq := range a.acquisitions {
+		s, age := summaries[acq.group], time.Since(acq.since)
+		if acq.phase == waiting {
+			s.waiting++
+		}
+		if acq.phase == holding {
+			s.held++
+			s.longestHold = max(s.longestHold, age)
+		} else {
+			s.longestWait = max(s.longestWait, age)
+		}
+		summaries[acq.group] = s
+	}
+	return summaries
+}
+
+// Describe implements [prometheus.Collector].
+func (a *activity) Describe(out chan<- *prometheus.Desc) {
+	for _, desc := range []*prometheus.Desc{waitingDesc, heldDesc, longestHoldDesc, longestWaitDesc, leadingDesc} {
+		out <- desc
+	}
+}
+
+// Collect implements [prometheus.Collector].
+func (a *activity) Collect(out chan<- prometheus.Metric) {
+	gauge := func(desc *prometheus.Desc, value float64, labels ...string) {
+		out <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, labels...)
+	}
+	waiters := 0
+	for g, s := range a.summarize() {
+		waiters += s.waiting
+		if g.election {
+			gauge(leadingDesc, float64(s.held), g.name)
+			continue
+		}
+		gauge(heldDesc, float64(s.held), g.name)
+		gauge(longestHoldDesc, s.longestHold.Seconds(), g.name)
+		gauge(longestWaitDesc, s.longestWait.Seconds(), g.name)
+	}
+	gauge(waitingDesc, float64(waiters))
+}

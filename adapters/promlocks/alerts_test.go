@@ -1,0 +1,267 @@
+//go:build promtool
+
+package promlocks_test
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/concurrencytest"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
+)
+
+const (
+	scrapeInterval = 15 * time.Second
+	incidentLength = 30 * time.Minute
+	scrapes        = int(incidentLength/scrapeInterval) + 1
+)
+
+// TestAlerts plays incidents in virtual time, scrapes the replicas, and has promtool evaluate
+// alerts.yml on those series. No alert may fire other than the ones listed.
+func TestAlerts(t *testing.T) {
+	outage := func(length time.Duration) func(*fleet) {
+		return func(f *fleet) {
+			for range 3 {
+				r := f.busyReplica()
+				f.after(time.Minute, func() { r.network.Stall(length) })
+			}
+		}
+	}
+	for name, tc := range map[string]struct {
+		start            func(*fleet)
+		firing, resolved []string // at the end
+	}{
+		"healthy fleet": {start: func(f *fleet) {
+			for range 3 {
+				r := f.busyReplica()
+				f.every(time.Minute, func() { f.hold(r, "cron", 10*time.Second, concurrency.MaxWait(0)) })
+				f.every(time.Minute, func() { f.transact(r, 1) })
+				f.after(0, func() { f.lead(r, "migration", time.Minute) })
+			}
+		}},
+		"outage": {
+			start:    outage(time.Hour),
+			firing:   []string{"LockSessionDown", "ElectionHasNoLeader"},
+			resolved: []string{"LockLost"},
+		},
+		"outage that ends": {
+			start:    outage(5 * time.Minute),
+			resolved: []string{"LockSessionDown", "ElectionHasNoLeader", "LockLost"},
+		},
+		"start during an outage": {
+			start: func(f *fleet) {
+				r := f.replica()
+				r.network.Stall(time.Hour)
+				f.after(0, func() { f.lead(r, "leader", time.Hour) })
+			},
+			firing: []string{"LockSessionDown"},
+		},
+		"revoked session is replaced": {
+			start: func(f *fleet) {
+				r := f.replica()
+				f.after(0, func() { f.hold(r, "report", time.Hour) })
+				f.after(time.Minute, func() { r.revokeSession(f.t) })
+			},
+			resolved: []string{"LockLost"},
+		},
+		"hung holder": {
+			start: func(f *fleet) {
+				holder, waiter := f.replica(), f.replica()
+				f.after(0, func() { f.hold(holder, "report", time.Hour) })
+				f.every(time.Minute, func() { f.hold(waiter, "report", 0, concurrency.MaxWait(time.Second)) })
+			},
+			firing: []string{"LockHeldTooLong", "LockWaitsTimingOut"},
+		},
+		"hung holder is evicted": {
+			start: func(f *fleet) {
+				r := f.replica()
+				f.after(0, func() { f.hold(r, "report", time.Hour) })
+				f.after(10*time.Minute, func() { f.do(clientv3.OpDelete("report/", clientv3.WithPrefix())) })
+			},
+			resolved: []string{"LockHeldTooLong", "LockKeyDeleted"},
+		},
+		"no leader": {
+			start: func(f *fleet) {
+				f.do(clientv3.OpPut("leader/stale", ""))
+				f.busyReplica()
+				f.busyReplica()
+			},
+			firing: []string{"ElectionHasNoLeader"},
+		},
+		"starved waiter": {
+			start: func(f *fleet) {
+				f.do(clientv3.OpPut("report/stale", ""))
+				r := f.busyReplica()
+				f.after(0, func() { f.hold(r, "report", 0) })
+			},
+			firing: []string{"LockWaiterStarved"},
+		},
+		"conflicts": {
+			start: func(f *fleet) {
+				r := f.replica()
+				f.every(time.Minute, func() { f.transact(r, 5) })
+			},
+			firing: []string{"TransactionsConflict"},
+		},
+		"flaky network": {
+			start: func(f *fleet) {
+				r := f.replica()
+				f.after(0, func() { f.lead(r, "leader", time.Hour) })
+				f.every(time.Minute, func() { r.network.Stall(6 * time.Second) })
+			},
+			firing: []string{"LockRenewalsFailing"},
+		},
+		"rejected releases": {
+			start: func(f *fleet) {
+				r := f.replica()
+				faults := fault.Wrap(r.client)
+				for i := range 5 {
+					f.after(0, func() { f.hold(r, fmt.Sprint("report-", i), time.Minute) })
+				}
+				f.after(59*time.Second, func() { faults.Refuse(fault.Txn, 1e6, codes.Unavailable, "overloaded") })
+			},
+			firing: []string{"LockKeyLeftBehind", "LockRequestsRetried"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) { checkAlerts(t, record(t, tc.start), tc.firing, tc.resolved) })
+	}
+}
+
+// A fleet is the replicas of one service.
+type fleet struct {
+	t        *testing.T
+	ctx      context.Context // canceled after the last scrape
+	etcd     *concurrencytest.Server
+	admin    *clientv3.Client
+	replicas []*replica
+	running  sync.WaitGroup
+}
+
+func (f *fleet) replica() *replica {
+	r := newReplica(f.t, f.etcd)
+	f.replicas = append(f.replicas, r)
+	return r
+}
+
+// busyReplica adds a replica that campaigns and regularly takes a lock.
+func (f *fleet) busyReplica() *replica {
+	r := f.replica()
+	f.after(0, func() { f.lead(r, "leader", time.Hour) })
+	f.every(20*time.Second, func() { f.hold(r, "orders", time.Second, concurrency.MaxWait(5*time.Second)) })
+	return r
+}
+
+func (f *fleet) after(d time.Duration, action func()) {
+	f.running.Go(func() {
+		if sleep(f.ctx, d) == nil {
+			action()
+		}
+	})
+}
+
+func (f *fleet) every(d time.Duration, action func()) {
+	f.running.Go(func() {
+		for sleep(f.ctx, d) == nil {
+			action()
+		}
+	})
+}
+
+// hold, lead and transact ignore errors, which the tests observe as alerts.
+func (f *fleet) hold(r *replica, name string, d time.Duration, opts ...concurrency.LockOption) {
+	_ = r.locks.Do(f.ctx, name, func(ctx context.Context, _ *concurrency.Held) error { return sleep(ctx, d) }, opts...)
+}
+
+func (f *fleet) lead(r *replica, name string, d time.Duration) {
+	work := func(ctx context.Context) error { return sleep(ctx, d) }
+	_ = concurrency.RunLeader(f.ctx, r.client, name, "", work, concurrency.WithTTL(10), concurrency.WithTrace(r.trace))
+}
+
+func (f *fleet) transact(r *replica, conflicts int) {
+	key := fmt.Sprint("record-", slices.Index(f.replicas, r))
+	_, _ = concurrency.NewSTM(r.client, func(stm concurrency.STM) error {
+		stm.Put(key, stm.Get(key))
+		if conflicts > 0 {
+			conflicts--
+			f.do(clientv3.OpPut(key, ""))
+		}
+		return nil
+	}, concurrency.WithSTMTrace(r.trace))
+}
+
+func (f *fleet) do(op clientv3.Op) {
+	_, err := f.admin.Do(f.t.Context(), op)
+	assert.NoError(f.t, err)
+}
+
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return ctx.Err()
+}
+
+// record plays an incident and returns the samples of each series in promtool's notation.
+func record(t *testing.T, start func(*fleet)) map[string][]string {
+	samples := map[string][]string{}
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		ctx, cancel := context.WithCancel(t.Context())
+		admin, _ := etcd.Client()
+		f := &fleet{t: t, ctx: ctx, etcd: etcd, admin: admin}
+		defer f.running.Wait()
+		defer cancel()
+		start(f)
+		for n := range scrapes {
+			for i, r := range f.replicas {
+				for series, value := range scrape(t, r.registry, `job="shop"`, fmt.Sprintf(`instance="%d"`, i)) {
+					if samples[series] == nil {
+						samples[series] = slices.Repeat([]string{"stale"}, scrapes)
+					}
+					samples[series][n] = fmt.Sprint(value)
+				}
+			}
+			time.Sleep(scrapeInterval)
+		}
+	})
+	return samples
+}
+
+func checkAlerts(t *testing.T, samples map[string][]string, firing, resolved []string) {
+	rules, err := filepath.Abs("alerts.yml")
+	require.NoError(t, err)
+	var spec strings.Builder
+	fmt.Fprintf(&spec, "rule_files: [%q]\nevaluation_interval: %v\n", rules, scrapeInterval)
+	fmt.Fprintf(&spec, "tests:\n- interval: %v\n  input_series:\n", scrapeInterval)
+	for series, values := range samples {
+		fmt.Fprintf(&spec, "  - {series: %q, values: %q}\n", series, strings.Join(values, " "))
+	}
+	fmt.Fprintln(&spec, "  promql_expr_test:")
+	for query, alerts := range map[string][]string{
+		`ALERTS{alertstate="firing"}`:                    firing,
+		`max_over_time(ALERTS{alertstate="firing"}[1d])`: slices.Concat(firing, resolved),
+	} {
+		fmt.Fprintf(&spec, "  - expr: group by (alertname) (%s)\n    eval_time: %v\n    exp_samples:\n", query, incidentLength)
+		for _, alert := range alerts {
+			fmt.Fprintf(&spec, "    - {labels: '{alertname=%q}', value: 1}\n", alert)
+		}
+	}
+	file := filepath.Join(t.TempDir(), "test.yml")
+	require.NoError(t, os.WriteFile(file, []byte(spec.String()), 0o600))
+	out, err := exec.CommandContext(t.Context(), "promtool", "test", "rules", file).CombinedOutput()
+	require.NoError(t, err, "%s", out)
+}
