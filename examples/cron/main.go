@@ -1,83 +1,102 @@
-// Command cron runs a job every minute on one of its replicas.
+// Command cron runs a job every minute on one of its replicas. Each replica tells over HTTP which
+// one that is.
 package main
 
 import (
 	"context"
 	"errors"
-	"log"
+	"fmt"
 	"log/slog"
 	"net/http"
-	"os"
-	"os/signal"
-	"syscall"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"example.com/etcd/concurrency"
-	"example.com/etcd/concurrency/adapters/promlocks"
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
-	clientv3 "go.etcd.io/etcd/client/v3"
+	"example.com/etcd/concurrency/examples/internal/service"
 )
 
-// runCron runs job when it is due, on the replica that leads. The time of the last run is in etcd, so a new leader
-// continues where the old one stopped. A run that is interrupted is not repeated.
-func runCron(ctx context.Context, client *clientv3.Client, host string, every time.Duration,
-	job func(context.Context, time.Time) error, opts ...concurrency.SessionOption,
-) error {
-	work := func(ctx context.Context, leader *concurrency.Election) error {
-		for {
-			var due time.Time
-			_, err := concurrency.NewSTM(client, func(stm concurrency.STM) error {
-				last, err := time.Parse(time.RFC3339, stm.Get("cron/last"))
-				due = last.Add(every)
-				if now := time.Now(); err != nil || now.Sub(due) > every { // the first run, or nobody has led for a while
-					due = now.Truncate(every).Add(every)
-				}
-				return nil
-			}, concurrency.WithAbortContext(ctx))
-			if err != nil {
-				return err
-			}
-			select {
-			case <-time.After(time.Until(due)):
-			case <-ctx.Done():
-				return ctx.Err()
-			}
-			_, err = concurrency.NewSTM(client, func(stm concurrency.STM) error {
-				stm.Put("cron/last", due.Format(time.RFC3339))
-				return nil
-			}, concurrency.WithGuard(leader.IsLeader()), concurrency.WithAbortContext(ctx))
-			if err != nil {
-				return err
-			}
-			if err := job(ctx, due); err != nil {
-				slog.ErrorContext(ctx, "job failed", "err", err)
-			}
-		}
-	}
-	return concurrency.RunLeader(ctx, client, "leaders/cron", host, work, opts...)
+const lastRunKey = "cron/last"
+
+func main() { service.Main(run) }
+
+func run(ctx context.Context, env service.Env) error {
+	c := cron{time.Minute, func(ctx context.Context, due time.Time) error {
+		slog.InfoContext(ctx, "running the job", "due", due)
+		return nil
+	}}
+	var status concurrency.LeaderStatus
+	showLeader := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintf(w, "leader: %q\nthis replica leads: %t\n", status.Leader().Value, status.Leading())
+	})
+	group, ctx := errgroup.WithContext(ctx)
+	group.Go(func() error { return service.Serve(ctx, env.Listener, showLeader, status.Health) })
+	group.Go(func() error {
+		return concurrency.RunLeader(ctx, env.Client, concurrency.Name("leaders", "cron"), env.Identity, c.lead,
+			append(env.Options, concurrency.WithStatus(&status))...)
+	})
+	return group.Wait()
 }
 
-func main() {
-	client, err := clientv3.NewFromURL("localhost:2379")
-	if err != nil {
-		log.Fatal(err)
+type cron struct {
+	interval time.Duration
+	job      func(ctx context.Context, due time.Time) error
+}
+
+// lead runs the job whenever it is due. The time of the last run is kept in etcd, so a new leader
+// continues where the old one stopped. An interrupted run is not repeated.
+func (c cron) lead(ctx context.Context, leader *concurrency.Election) error {
+	for {
+		var due time.Time
+		err := transact(ctx, leader, func(stm concurrency.STM) { due = c.next(lastRun(stm)) })
+		if err != nil {
+			return err
+		}
+		if err := service.Sleep(ctx, time.Until(due)); err != nil {
+			return err
+		}
+		err = transact(ctx, leader, func(stm concurrency.STM) {
+			if !lastRun(stm).After(due) { // a delayed commit must not turn the time back
+				stm.Put(lastRunKey, due.Format(time.RFC3339))
+			}
+		})
+		if err != nil {
+			return err
+		}
+		if err := c.job(ctx, due); err != nil {
+			slog.ErrorContext(ctx, "job failed", "err", err)
+		}
 	}
-	defer client.Close()
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	http.Handle("/metrics", promhttp.Handler())
-	go func() { log.Fatal(http.ListenAndServe("localhost:8080", nil)) }()
-	host, _ := os.Hostname()
-	job := func(_ context.Context, due time.Time) error {
-		slog.Info("running", "due", due)
-		return nil
+}
+
+// next returns when the run after last is due. Runs that are more than an interval late are skipped.
+func (c cron) next(last time.Time) time.Time {
+	if due := last.Add(c.interval); time.Since(due) <= c.interval {
+		return due
 	}
-	err = runCron(ctx, client, host, time.Minute, job,
-		concurrency.WithTTL(10),
-		concurrency.WithTrace(concurrency.LogTrace(slog.Default())),
-		concurrency.WithTrace(promlocks.Trace(prometheus.DefaultRegisterer, nil)))
-	if err != nil && !errors.Is(err, context.Canceled) {
-		log.Fatal(err)
+	return time.Now().Truncate(c.interval).Add(c.interval)
+}
+
+// lastRun returns the zero time before the first run.
+func lastRun(stm concurrency.STM) time.Time {
+	last, _ := time.Parse(time.RFC3339, stm.Get(lastRunKey))
+	return last
+}
+
+// transact retries a transaction until it commits or the leadership ends. apply must be idempotent,
+// because a transaction that fails with ErrCommitUnknown may have committed.
+func transact(ctx context.Context, leader *concurrency.Election, apply func(concurrency.STM)) error {
+	for {
+		_, err := concurrency.NewSTM(leader.Session().Client(), func(stm concurrency.STM) error {
+			apply(stm)
+			return nil
+		}, concurrency.WithGuard(leader.IsLeader()), concurrency.WithAbortContext(ctx))
+		if err == nil || errors.Is(err, concurrency.ErrGuardFailed) {
+			return err // after ErrGuardFailed, RunLeader campaigns again
+		}
+		slog.WarnContext(ctx, "transaction failed", "err", err)
+		if err := service.Sleep(ctx, time.Second); err != nil {
+			return err
+		}
 	}
 }

@@ -7,12 +7,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
 )
 
 // Every run is done once and in order, although a leader loses its connection now and then.
-func TestEveryMinuteOnce(t *testing.T) {
+func TestCron_RunsOnceEveryMinute(t *testing.T) {
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		type run struct {
 			replica int
@@ -26,10 +28,11 @@ func TestEveryMinuteOnce(t *testing.T) {
 			client, network := etcd.Client()
 			networks = append(networks, network)
 			go func() {
-				ended <- runCron(ctx, client, fmt.Sprint(i), time.Minute, func(_ context.Context, due time.Time) error {
+				c := cron{time.Minute, func(_ context.Context, due time.Time) error {
 					runs <- run{i, due}
 					return nil
-				}, concurrency.WithTTL(10))
+				}}
+				ended <- concurrency.RunLeader(ctx, client, "leader", fmt.Sprint(i), c.lead, concurrency.WithTTL(10))
 			}()
 		}
 		last := <-runs
@@ -39,7 +42,7 @@ func TestEveryMinuteOnce(t *testing.T) {
 			}
 			next := <-runs
 			if !next.due.Equal(last.due.Add(time.Minute)) {
-				t.Errorf("the run of %v was followed by that of %v", last.due, next.due)
+				t.Errorf("the run of %v was followed by the run of %v", last.due, next.due)
 			}
 			if n%10 == 9 && next.replica == last.replica {
 				t.Error("no other replica took over")
@@ -59,6 +62,30 @@ func TestEveryMinuteOnce(t *testing.T) {
 		}
 		if d := time.Since(begin); d > time.Second {
 			t.Errorf("the shutdown took %v", d)
+		}
+	})
+}
+
+// The connection breaks a little later in each run, so in some runs it breaks during the commit.
+func TestCron_SurvivesAnUnknownCommit(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		client, network := etcd.Client()
+		network.SetLatency(20 * time.Millisecond)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		var runs []time.Time
+		c := cron{time.Minute, func(_ context.Context, due time.Time) error {
+			if runs = append(runs, due); len(runs) == 10 {
+				cancel()
+				return nil
+			}
+			offset := time.Duration(len(runs)) * 5 * time.Millisecond
+			time.AfterFunc(time.Until(due.Add(time.Minute+offset)), network.Disconnect)
+			return nil
+		}}
+		require.Equal(t, context.Canceled, concurrency.RunLeader(ctx, client, "leader", "", c.lead))
+		for i, due := range runs {
+			require.Equal(t, time.Duration(i)*time.Minute, due.Sub(runs[0]))
 		}
 	})
 }

@@ -1,123 +1,85 @@
-// Command limiter is a reverse proxy that lets all its replicas together send a limited number of requests: some at a
-// time, and some per second.
+// Command limiter is a reverse proxy whose replicas share two limits: on the number of requests in
+// flight, and on requests per second.
 package main
 
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
-	"log"
-	"log/slog"
 	"net/http"
 	"net/http/httputil"
 	"net/url"
-	"os"
-	"os/signal"
-	"strconv"
-	"syscall"
 	"time"
 
-	"example.com/etcd/concurrency"
-	"example.com/etcd/concurrency/adapters/promlocks"
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/examples/internal/service"
 )
 
-var errTooMany = errors.New("too many requests")
+const maxWait = 5 * time.Second
 
-type limiter struct {
-	session   *concurrency.Session
-	name      string
-	atOnce    int
-	perSecond int
+var errRateExceeded = errors.New("too many requests")
+
+func main() {
+	backend := flag.String("backend", "localhost:9000", "host and port of the backend")
+	service.Main(func(ctx context.Context, env service.Env) error { return run(ctx, env, *backend) })
 }
 
-// allow counts a request of this second, unless there were too many.
-func (l limiter) allow(ctx context.Context) error {
-	_, err := concurrency.NewSTM(l.session.Client(), func(stm concurrency.STM) error {
-		var second, n int64
-		now := time.Now().Unix()
-		fmt.Sscan(stm.Get("limits/"+l.name), &second, &n)
-		if second < now {
-			second, n = now, 0
+func run(ctx context.Context, env service.Env, backend string) error {
+	locks := concurrency.NewLocks(env.Client, env.Options...)
+	defer service.Close(locks)
+	l := limiter{client: env.Client, locks: locks, name: "backend", inFlight: 10, perSecond: 100}
+	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: backend})
+	return service.Serve(ctx, env.Listener, l.limit(proxy), locks.Health)
+}
+
+type limiter struct {
+	client              *clientv3.Client
+	locks               *concurrency.Locks
+	name                string
+	inFlight, perSecond int
+}
+
+// limit wraps h. A request's context is canceled if its permit is lost.
+func (l limiter) limit(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch err := l.count(r.Context()); {
+		case errors.Is(err, errRateExceeded):
+			http.Error(w, err.Error(), http.StatusTooManyRequests)
+			return
+		case err != nil:
+			http.Error(w, "the rate limit is unavailable", http.StatusServiceUnavailable)
+			return
 		}
-		if n >= int64(l.perSecond) {
-			return errTooMany
+		err := l.locks.Do(r.Context(), concurrency.Name("locks", l.name), func(ctx context.Context, _ *concurrency.Held) error {
+			h.ServeHTTP(w, r.WithContext(ctx))
+			return nil
+		}, concurrency.Permits(l.inFlight), concurrency.MaxWait(maxWait))
+		if errors.Is(err, concurrency.ErrNotAcquired) { // otherwise h has responded
+			http.Error(w, "no permit is available", http.StatusServiceUnavailable)
 		}
-		stm.Put("limits/"+l.name, strconv.FormatInt(second, 10)+" "+strconv.FormatInt(n+1, 10))
+	})
+}
+
+// count adds a request to the count of the current second, or returns errRateExceeded.
+func (l limiter) count(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, maxWait)
+	defer cancel()
+	key := concurrency.Name("limits", l.name)
+	_, err := concurrency.NewSTM(l.client, func(stm concurrency.STM) error {
+		var second int64
+		var requests int
+		_, err := fmt.Sscan(stm.Get(key), &second, &requests) // fails for the very first request
+		if now := time.Now().Unix(); err != nil || second < now {
+			second, requests = now, 0
+		}
+		if requests >= l.perSecond {
+			return errRateExceeded
+		}
+		stm.Put(key, fmt.Sprint(second, requests+1))
 		return nil
 	}, concurrency.WithAbortContext(ctx))
 	return err
-}
-
-// limit wraps h. The context of a request ends if its permit is lost.
-func (l limiter) limit(h http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), 5*time.Second)
-		defer cancel()
-		err := l.allow(ctx)
-		if err == nil {
-			permit := concurrency.NewSemaphore(l.session, "locks/"+l.name, l.atOnce)
-			if err = permit.Acquire(ctx); err == nil {
-				defer permit.Release(context.WithoutCancel(r.Context()))
-				served, cancel := context.WithCancelCause(r.Context())
-				defer cancel(nil)
-				defer context.AfterFunc(permit.Ctx(), func() { cancel(context.Cause(permit.Ctx())) })()
-				h.ServeHTTP(w, r.WithContext(served))
-				return
-			}
-		}
-		code := http.StatusServiceUnavailable
-		if errors.Is(err, errTooMany) {
-			code = http.StatusTooManyRequests
-		}
-		http.Error(w, err.Error(), code)
-	})
-}
-
-func main() {
-	client, err := clientv3.NewFromURL("localhost:2379")
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer client.Close()
-	session, err := concurrency.NewSession(client,
-		concurrency.WithTTL(10),
-		concurrency.WithTrace(concurrency.LogTrace(slog.Default())),
-		concurrency.WithTrace(promlocks.Trace(prometheus.DefaultRegisterer, nil)))
-	if err != nil {
-		log.Fatal(err)
-	}
-	backend, _ := url.Parse("http://localhost:9000")
-	l := limiter{session, "backend", 10, 100}
-	mux := http.NewServeMux()
-	mux.Handle("/", l.limit(httputil.NewSingleHostReverseProxy(backend)))
-	mux.Handle("/metrics", promhttp.Handler())
-	mux.HandleFunc("/ready", func(w http.ResponseWriter, _ *http.Request) {
-		if err := session.Health(); err != nil {
-			http.Error(w, err.Error(), http.StatusServiceUnavailable)
-		}
-	})
-	server := &http.Server{Addr: "localhost:8080", Handler: mux}
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	go func() {
-		select {
-		case <-ctx.Done():
-		case <-session.Done(): // the orchestrator starts a new process
-			slog.Error("session lost", "err", context.Cause(session.Ctx()))
-		}
-		closing, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-		defer cancel()
-		server.Shutdown(closing)
-	}()
-	if err := server.ListenAndServe(); !errors.Is(err, http.ErrServerClosed) {
-		log.Fatal(err)
-	}
-	closing, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-	defer cancel()
-	if err := session.CloseContext(closing); err != nil {
-		slog.Warn("session not closed", "err", err)
-	}
 }

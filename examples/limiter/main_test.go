@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"sync"
@@ -10,21 +11,22 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
+	"example.com/etcd/concurrency/examples/internal/service"
+	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
-func open(t *testing.T, etcd *concurrencytest.Server) (*concurrency.Session, *concurrencytest.Network) {
-	t.Helper()
+func newLimiter(t *testing.T, etcd *concurrencytest.Server, inFlight int) (limiter, *concurrencytest.Network) {
 	client, network := etcd.Client()
-	session, err := concurrency.NewSession(client, concurrency.WithTTL(10))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return session, network
+	locks := concurrency.NewLocks(client, concurrency.WithTTL(10))
+	t.Cleanup(func() { service.Close(locks) })
+	return limiter{client, locks, "backend", inFlight, 20}, network
 }
 
-func TestReplicasShareTheLimit(t *testing.T) {
+func TestLimiter_ReplicasShareTheLimit(t *testing.T) {
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		var now, served, refused atomic.Int64
 		backend := http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
@@ -36,10 +38,9 @@ func TestReplicasShareTheLimit(t *testing.T) {
 		})
 		var all sync.WaitGroup
 		for range 2 {
-			session, network := open(t, etcd)
-			defer session.Close()
+			l, network := newLimiter(t, etcd, 5)
 			network.SetLatency(time.Millisecond)
-			h := limiter{session, "backend", 5, 20}.limit(backend)
+			h := l.limit(backend)
 			for range 100 {
 				all.Go(func() {
 					w := httptest.NewRecorder()
@@ -59,14 +60,13 @@ func TestReplicasShareTheLimit(t *testing.T) {
 	})
 }
 
-// A request is cancelled when its permit is lost, before another one can get that permit.
-func TestLostPermitCancelsItsRequest(t *testing.T) {
+// A request is canceled when its permit is lost, before another one can get that permit.
+func TestLimiter_LostPermitCancelsItsRequest(t *testing.T) {
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
-		session, network := open(t, etcd)
-		defer session.Close()
+		l, network := newLimiter(t, etcd, 1)
 		begin := time.Now()
 		var cause error
-		h := limiter{session, "backend", 1, 20}.limit(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		h := l.limit(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			network.Stall(time.Minute)
 			<-r.Context().Done()
 			cause = context.Cause(r.Context())
@@ -78,5 +78,33 @@ func TestLostPermitCancelsItsRequest(t *testing.T) {
 		if d := time.Since(begin); d > 10*time.Second {
 			t.Errorf("the request went on for %v", d)
 		}
+
+		time.Sleep(time.Minute)
+		w := httptest.NewRecorder()
+		l.limit(http.NotFoundHandler()).ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
+		require.Equal(t, http.StatusNotFound, w.Code, "the backend is reached with a new session")
 	})
+}
+
+func TestLimiter_ShutdownFinishesRequests(t *testing.T) {
+	client := etcdtest.New(t).Client(t)
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	ctx, shutDown := context.WithCancel(t.Context())
+	defer shutDown()
+	backend := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		shutDown()
+		etcdtest.Settle()
+	}))
+	defer backend.Close()
+	running := etcdtest.Go(func() error {
+		return run(ctx, service.Env{Client: client, Listener: listener}, backend.Listener.Addr().String())
+	})
+
+	resp, err := http.Get("http://" + listener.Addr().String())
+	require.NoError(t, err)
+	defer resp.Body.Close()
+	require.Equal(t, http.StatusOK, resp.StatusCode)
+	require.NoError(t, running.Wait(t))
+	etcdtest.WaitLeases(t, client, 0)
 }

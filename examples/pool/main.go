@@ -1,140 +1,109 @@
-// Command pool works through the jobs under the prefix jobs/ in etcd. Any number of processes can run it.
+// Command pool works through the jobs stored below jobs/ in etcd. Any number of replicas can run.
 package main
 
 import (
 	"context"
 	"errors"
-	"log"
 	"log/slog"
 	"net/http"
-	"os"
-	"os/signal"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
-	"example.com/etcd/concurrency"
-	"example.com/etcd/concurrency/adapters/promlocks"
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/examples/internal/service"
 )
 
-// Store keeps the results. It refuses a token that is smaller than one it has seen for the job.
-type Store interface {
-	Write(job string, token int64, result string) error
-}
+const jobPrefix = "jobs/"
 
-type pool struct {
-	client *clientv3.Client
-	store  Store
-	work   func(ctx context.Context, job, input string) (string, error)
-}
+func main() { service.Main(run) }
 
-// run works with n goroutines until ctx ends or the session is lost.
-func (p pool) run(ctx context.Context, session *concurrency.Session, n int) {
+func run(ctx context.Context, env service.Env) error {
+	locks := concurrency.NewLocks(env.Client, env.Options...)
+	defer service.Close(locks)
+	p := pool{env.Client, locks, logStore{}, func(_ context.Context, input string) (string, error) {
+		return strings.ToUpper(input), nil
+	}}
+	var workers sync.WaitGroup
+	defer workers.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(session.Ctx(), cancel)()
-	var all sync.WaitGroup
-	defer all.Wait()
-	for range n {
-		all.Go(func() {
-			for ctx.Err() == nil {
-				resp, err := p.client.Get(ctx, "jobs/", clientv3.WithPrefix(), clientv3.WithKeysOnly())
-				if err != nil {
-					slog.Warn("no jobs", "err", err)
-					pause(ctx, time.Second)
-					continue
-				}
-				done := 0
-				for _, kv := range resp.Kvs {
-					err := p.do(ctx, session, strings.TrimPrefix(string(kv.Key), "jobs/"))
-					switch {
-					case err == nil:
-						done++
-					case !errors.Is(err, concurrency.ErrLocked):
-						slog.Warn("job not done", "job", string(kv.Key), "err", err)
-					}
-				}
-				if done == 0 {
-					pause(ctx, time.Second)
-				}
-			}
-		})
+	for range 4 {
+		workers.Go(func() { p.work(ctx) })
 	}
+	return service.Serve(ctx, env.Listener, http.NotFoundHandler(), locks.Health)
 }
 
-func (p pool) do(ctx context.Context, session *concurrency.Session, job string) error {
-	lock := concurrency.NewLocalMutex(session, "locks/jobs/"+job)
-	if err := lock.TryLock(ctx); err != nil {
-		return err
-	}
-	defer lock.Unlock(context.WithoutCancel(ctx))
-	owned := lock.Ctx()
-	resp, err := p.client.Get(owned, "jobs/"+job)
-	if err != nil || len(resp.Kvs) == 0 { // another worker has done it
-		return err
-	}
-	result, err := p.work(owned, job, string(resp.Kvs[0].Value))
-	if err != nil {
-		return err
-	}
-	if err := p.store.Write(job, lock.Rev(), result); err != nil {
-		return err
-	}
-	_, err = p.client.Txn(owned).If(lock.IsOwner()).Then(clientv3.OpDelete("jobs/" + job)).Commit()
-	return err
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-}
-
-// serve opens a session, and another one whenever it is lost.
-func (p pool) serve(ctx context.Context, n int, opts ...concurrency.SessionOption) {
-	for ctx.Err() == nil {
-		session, err := concurrency.NewSession(p.client, opts...)
-		if err != nil {
-			slog.Warn("no session", "err", err)
-			pause(ctx, time.Second)
-			continue
-		}
-		p.run(ctx, session, n)
-		closing, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-		if err := session.CloseContext(closing); err != nil {
-			slog.Warn("session not closed", "err", err)
-		}
-		cancel()
-	}
+// A store keeps the results. It should reject a token lower than the last one for the same job.
+type store interface {
+	Write(job string, token int64, result string) error
 }
 
 type logStore struct{}
 
 func (logStore) Write(job string, token int64, result string) error {
-	slog.Info("result", "job", job, "token", token, "result", result)
+	slog.Info("job done", "job", job, "token", token, "result", result)
 	return nil
 }
 
-func main() {
-	client, err := clientv3.NewFromURL("localhost:2379")
-	if err != nil {
-		log.Fatal(err)
+type pool struct {
+	client  *clientv3.Client
+	locks   *concurrency.Locks
+	store   store
+	process func(ctx context.Context, input string) (string, error)
+}
+
+// work runs one job after another until ctx is done. That cancels the running job, which stays in
+// etcd for another replica.
+func (p pool) work(ctx context.Context) {
+	for ctx.Err() == nil {
+		if p.sweep(ctx) == 0 {
+			_ = service.Sleep(ctx, time.Second) // the loop checks ctx
+		}
 	}
-	defer client.Close()
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	http.Handle("/metrics", promhttp.Handler())
-	go func() { log.Fatal(http.ListenAndServe("localhost:8080", nil)) }()
-	p := pool{client, logStore{}, func(_ context.Context, _, input string) (string, error) {
-		return strings.ToUpper(input), nil
-	}}
-	p.serve(ctx, 4,
-		concurrency.WithTTL(10),
-		concurrency.WithTrace(concurrency.LogTrace(slog.Default())),
-		concurrency.WithTrace(promlocks.Trace(prometheus.DefaultRegisterer, func(string) string { return "job" })))
+}
+
+// sweep runs every job that no other worker has locked, and returns how many are done.
+func (p pool) sweep(ctx context.Context) (done int) {
+	resp, err := p.client.Get(ctx, jobPrefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
+	if err != nil {
+		slog.WarnContext(ctx, "cannot list jobs", "err", err)
+		return 0
+	}
+	for _, kv := range resp.Kvs {
+		job := strings.TrimPrefix(string(kv.Key), jobPrefix)
+		err := p.locks.Do(ctx, concurrency.Name("locks", "jobs", job), func(ctx context.Context, held *concurrency.Held) error {
+			return p.runJob(ctx, held, job)
+		}, concurrency.MaxWait(0))
+		switch {
+		case err == nil:
+			done++
+		case ctx.Err() != nil:
+			return done
+		case !errors.Is(err, concurrency.ErrLocked):
+			slog.WarnContext(ctx, "job failed", "job", job, "err", err)
+		}
+	}
+	return done
+}
+
+func (p pool) runJob(ctx context.Context, held *concurrency.Held, job string) error {
+	input, err := p.client.Get(ctx, jobPrefix+job)
+	if err != nil || len(input.Kvs) == 0 { // another worker may have finished it meanwhile
+		return err
+	}
+	result, err := p.process(ctx, string(input.Kvs[0].Value))
+	if err != nil {
+		return err
+	}
+	if err := p.store.Write(job, held.Token(), result); err != nil {
+		return err
+	}
+	resp, err := p.client.Txn(ctx).If(held.IsOwner()).Then(clientv3.OpDelete(jobPrefix + job)).Commit()
+	if err == nil && !resp.Succeeded {
+		return concurrency.ErrLockLost
+	}
+	return err
 }

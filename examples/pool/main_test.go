@@ -8,8 +8,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
+	"example.com/etcd/concurrency/examples/internal/service"
 )
 
 type fencedStore struct {
@@ -31,7 +34,7 @@ func (s *fencedStore) Write(job string, token int64, result string) error {
 }
 
 // The first host loses its connection while it works, and writes its result after another host has done the job.
-func TestLateWriteIsRefused(t *testing.T) {
+func TestPool_LateWriteIsRejected(t *testing.T) {
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		store := &fencedStore{tokens: map[string]int64{}, results: map[string]string{}}
 		ctx, cancel := context.WithCancel(t.Context())
@@ -45,7 +48,9 @@ func TestLateWriteIsRefused(t *testing.T) {
 		var once sync.Once
 		for host := range 3 {
 			client, network := etcd.Client()
-			p := pool{client, store, func(_ context.Context, job, _ string) (string, error) {
+			locks := concurrency.NewLocks(client, concurrency.WithTTL(10))
+			defer service.Close(locks)
+			p := pool{client, locks, store, func(context.Context, string) (string, error) {
 				took := 5 * time.Second
 				if host == 0 {
 					once.Do(func() { network.Stall(time.Minute); took = 30 * time.Second }) // ignores its context
@@ -53,7 +58,9 @@ func TestLateWriteIsRefused(t *testing.T) {
 				time.Sleep(took)
 				return fmt.Sprint(host), nil
 			}}
-			all.Go(func() { p.serve(ctx, 2, concurrency.WithTTL(10)) })
+			for range 2 {
+				all.Go(func() { p.work(ctx) })
+			}
 		}
 		time.Sleep(5 * time.Minute)
 		cancel()
@@ -64,5 +71,27 @@ func TestLateWriteIsRefused(t *testing.T) {
 		if resp, err := admin.Get(context.Background(), "jobs/0"); err != nil || len(resp.Kvs) > 0 {
 			t.Error(resp, err)
 		}
+	})
+}
+
+func TestPool_ShutdownCancelsTheJob(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		client, _ := etcd.Client()
+		_, err := client.Put(t.Context(), "jobs/long", "x")
+		require.NoError(t, err)
+		locks := concurrency.NewLocks(client)
+		defer service.Close(locks)
+		ctx, shutDown := context.WithCancel(t.Context())
+		defer shutDown()
+		begin := time.Now()
+		pool{client, locks, logStore{}, func(ctx context.Context, _ string) (string, error) {
+			shutDown()
+			return "", service.Sleep(ctx, time.Hour)
+		}}.work(ctx)
+		require.Less(t, time.Since(begin), time.Second)
+
+		resp, err := client.Get(t.Context(), "jobs/long")
+		require.NoError(t, err)
+		require.Len(t, resp.Kvs, 1, "the job is left for another replica")
 	})
 }

@@ -1,4 +1,4 @@
-package gocron
+package gocronlocks
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
-// scheduler is one that runs until the test ends.
+// scheduler starts a scheduler that runs until the test ends.
 func scheduler(t *testing.T, opts ...gocron.SchedulerOption) gocron.Scheduler {
 	t.Helper()
 	s, err := gocron.NewScheduler(opts...)
@@ -23,8 +23,8 @@ func scheduler(t *testing.T, opts ...gocron.SchedulerOption) gocron.Scheduler {
 	return s
 }
 
-// got waits for what comes on the channel.
-func got[T any](t *testing.T, ch <-chan T) (v T) {
+// receive waits for a value, and fails the test if none arrives.
+func receive[T any](t *testing.T, ch <-chan T) (v T) {
 	t.Helper()
 	call := etcdtest.Go(func() error { v = <-ch; return nil })
 	require.NoError(t, call.Wait(t))
@@ -32,14 +32,13 @@ func got[T any](t *testing.T, ch <-chan T) (v T) {
 }
 
 // A job that runs on one scheduler does not run on another, which does not wait. Later it does.
-func TestLocker(t *testing.T) {
+func TestLocker_SkipsARunningJob(t *testing.T) {
 	client := etcdtest.New(t).Client(t)
 	begins, end, refused := make(chan int), make(chan struct{}), make(chan error)
 	run := func(i int) func() {
-		session, err := concurrency.NewSession(client, concurrency.WithTTL(10))
-		require.NoError(t, err)
-		t.Cleanup(func() { session.Close() })
-		s := scheduler(t, gocron.WithDistributedLocker(jobLocks{session}))
+		locks := concurrency.NewLocks(client)
+		t.Cleanup(func() { require.NoError(t, locks.Close(context.Background())) })
+		s := scheduler(t, gocron.WithDistributedLocker(Locker{locks}))
 		return func() {
 			_, err := s.NewJob(
 				gocron.OneTimeJob(gocron.OneTimeJobStartImmediately()),
@@ -52,36 +51,36 @@ func TestLocker(t *testing.T) {
 	}
 	first, second := run(1), run(2)
 	first()
-	require.Equal(t, 1, got(t, begins))
-	etcdtest.WaitKeys(t, client, "jobs/report/", 1)
+	require.Equal(t, 1, receive(t, begins))
+	etcdtest.WaitKeys(t, client, "locks/gocron/report/", 1)
 	second()
-	require.Equal(t, concurrency.ErrLocked, got(t, refused))
+	require.ErrorIs(t, receive(t, refused), concurrency.ErrLocked)
 	close(end)
-	etcdtest.WaitKeys(t, client, "jobs/report/", 0)
+	etcdtest.WaitKeys(t, client, "locks/gocron/report/", 0)
 	second()
-	require.Equal(t, 2, got(t, begins))
-	etcdtest.WaitKeys(t, client, "jobs/report/", 0)
+	require.Equal(t, 2, receive(t, begins))
+	etcdtest.WaitKeys(t, client, "locks/gocron/report/", 0)
 }
 
-// asked tells what gocron is told when it asks who leads.
-type asked struct {
-	*jobElector
-	answers chan error
+// spyElector reports the results of IsLeader.
+type spyElector struct {
+	*Elector
+	results chan error
 }
 
-func (a asked) IsLeader(ctx context.Context) error {
-	err := a.jobElector.IsLeader(ctx)
+func (a spyElector) IsLeader(ctx context.Context) error {
+	err := a.Elector.IsLeader(ctx)
 	select {
-	case a.answers <- err:
+	case a.results <- err:
 	case <-ctx.Done():
 	}
 	return err
 }
 
 // Jobs run on the scheduler that leads, and on no other.
-func TestElector(t *testing.T) {
+func TestElector_OnlyTheLeaderRunsJobs(t *testing.T) {
 	client := etcdtest.New(t).Client(t)
-	elector := asked{&jobElector{}, make(chan error)}
+	elector := spyElector{&Elector{}, make(chan error)}
 	s := scheduler(t, gocron.WithDistributedElector(elector))
 	ran := make(chan struct{}, 1)
 	_, err := s.NewJob(gocron.DurationJob(time.Millisecond), gocron.NewTask(func() {
@@ -91,17 +90,17 @@ func TestElector(t *testing.T) {
 		}
 	}))
 	require.NoError(t, err)
-	require.Equal(t, errNotLeading, got(t, elector.answers))
-	require.Equal(t, errNotLeading, got(t, elector.answers), "the job was due before, and was not run")
+	require.Equal(t, errNotLeading, receive(t, elector.results))
+	require.Equal(t, errNotLeading, receive(t, elector.results), "the job was due before, and was not run")
 	require.Empty(t, ran)
 
 	ctx, cancel := context.WithCancel(t.Context())
-	ended := etcdtest.Go(func() error { return elector.run(ctx, client, "host-1") })
-	for got(t, elector.answers) != nil {
-		etcdtest.Keys(t, client, "jobs-leader/")
+	ended := etcdtest.Go(func() error { return elector.Run(ctx, client, "host-1") })
+	for receive(t, elector.results) != nil {
+		etcdtest.Keys(t, client, "leaders/gocron/")
 	}
-	got(t, ran)
+	receive(t, ran)
 	cancel()
 	require.Equal(t, context.Canceled, ended.Wait(t))
-	etcdtest.WaitKeys(t, client, "jobs-leader/", 0)
+	etcdtest.WaitKeys(t, client, "leaders/gocron/", 0)
 }

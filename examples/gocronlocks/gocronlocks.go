@@ -1,0 +1,51 @@
+// Package gocronlocks lets the gocron schedulers of several processes share their jobs. Pass a
+// [Locker] to gocron.WithDistributedLocker, or an [Elector] to gocron.WithDistributedElector.
+package gocronlocks
+
+import (
+	"context"
+	"errors"
+
+	"github.com/go-co-op/gocron/v2"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
+)
+
+// Locker lets each job run on one scheduler at a time. The others skip the run, because waiting would
+// repeat it. A scheduler whose clock is behind by more than the job takes still repeats the run.
+type Locker struct{ Locks *concurrency.Locks }
+
+// Lock implements [gocron.Locker].
+func (l Locker) Lock(ctx context.Context, job string) (gocron.Lock, error) {
+	held, err := l.Locks.Acquire(ctx, concurrency.Name("locks", "gocron", job), concurrency.MaxWait(0))
+	if err != nil {
+		return nil, err
+	}
+	return lock{held}, nil
+}
+
+type lock struct{ held *concurrency.Held }
+
+func (l lock) Unlock(ctx context.Context) error { return l.held.Release(ctx) }
+
+// Elector lets one scheduler run all jobs. The zero value is ready for [Elector.Run].
+type Elector struct{ status concurrency.LeaderStatus }
+
+var errNotLeading = errors.New("this scheduler is not the leader")
+
+// IsLeader implements [gocron.Elector].
+func (e *Elector) IsLeader(context.Context) error {
+	if !e.status.Leading() {
+		return errNotLeading
+	}
+	return nil
+}
+
+// Run campaigns until ctx is done.
+func (e *Elector) Run(ctx context.Context, client *clientv3.Client, identity string) error {
+	return concurrency.RunLeader(ctx, client, concurrency.Name("leaders", "gocron"), identity, func(ctx context.Context) error {
+		<-ctx.Done()
+		return ctx.Err()
+	}, concurrency.WithTTL(10), concurrency.WithStatus(&e.status))
+}

@@ -1,0 +1,109 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/concurrencytest"
+	"example.com/etcd/concurrency/examples/internal/service"
+)
+
+type replica struct {
+	shop
+	network *concurrencytest.Network
+}
+
+// newReplica returns a replica whose warehouse takes the given time to respond.
+func newReplica(t *testing.T, etcd *concurrencytest.Server, latency time.Duration) replica {
+	client, network := etcd.Client()
+	network.SetLatency(2 * time.Millisecond)
+	locks := concurrency.NewLocks(client, concurrency.WithTTL(10))
+	t.Cleanup(func() { service.Close(locks) })
+	reserve := func(ctx context.Context, _, _ string, _ int64) error { return service.Sleep(ctx, latency) }
+	return replica{shop{client, locks, reserve}, network}
+}
+
+func (r replica) post(order, item string) (status int) {
+	w := httptest.NewRecorder()
+	r.handler().ServeHTTP(w, httptest.NewRequest(http.MethodPost, "/orders/"+order+"/items/"+item, nil))
+	return w.Code
+}
+
+func TestShop_StatusCodes(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		slow, fast := newReplica(t, etcd, time.Hour), newReplica(t, etcd, 0)
+		interrupted := make(chan int, 1)
+		go func() { interrupted <- slow.post("a%2Fb", "book") }()
+		time.Sleep(time.Second)
+		require.Equal(t, http.StatusConflict, fast.post("a%2Fb", "pen"))
+		require.Equal(t, http.StatusNoContent, fast.post("a", "pen"))
+		require.Equal(t, http.StatusNoContent, fast.post("%ff", "pen"))
+		require.Equal(t, http.StatusInternalServerError, <-interrupted)
+		fast.network.Stall(time.Minute)
+		require.Equal(t, http.StatusServiceUnavailable, fast.post("a", "ink"))
+	})
+}
+
+// Sessions are revoked or expire while requests hold and wait for locks. No confirmed item may be
+// missing, and all replicas must serve again afterwards.
+func TestShop_Survives100LostSessions(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		admin, _ := etcd.Client()
+		var replicas []replica
+		for range 3 {
+			replicas = append(replicas, newReplica(t, etcd, 100*time.Millisecond))
+		}
+		// burst sends two requests for the order to each replica, and returns the confirmed items.
+		burst := func(order, kind string, meanwhile func()) (confirmed []string) {
+			var requests sync.WaitGroup
+			var statuses [6]int
+			for i := range statuses {
+				requests.Go(func() { statuses[i] = replicas[i%3].post(order, fmt.Sprint(kind, i)) })
+			}
+			meanwhile()
+			requests.Wait()
+			for i, status := range statuses {
+				if status == http.StatusNoContent {
+					confirmed = append(confirmed, fmt.Sprint(kind, i))
+				}
+			}
+			return confirmed
+		}
+
+		for round := range 100 {
+			order, victim := fmt.Sprint(round), replicas[round%3]
+			session, err := victim.locks.Session(t.Context())
+			require.NoError(t, err)
+			during := burst(order, "book", func() {
+				time.Sleep(time.Duration(round) * 6 * time.Millisecond)
+				if round%2 == 0 {
+					victim.network.Stall(12 * time.Second)
+					return
+				}
+				_, err := admin.Revoke(t.Context(), session.Lease())
+				require.NoError(t, err)
+			})
+			time.Sleep(15 * time.Second)
+			require.ErrorIs(t, session.Health(), concurrency.ErrSessionExpired)
+			require.NoError(t, victim.locks.Health())
+			after := burst(order, "pen", func() {})
+			require.Len(t, after, 6, "round %d", round)
+
+			stored, err := admin.Get(t.Context(), "orders/"+order)
+			require.NoError(t, err)
+			require.Subset(t, strings.Fields(string(stored.Kvs[0].Value)), append(during, after...))
+		}
+		leases, err := admin.Leases(t.Context())
+		require.NoError(t, err)
+		require.Len(t, leases.Leases, len(replicas))
+	})
+}
