@@ -4,34 +4,45 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
+	"strconv"
+	"unicode/utf8"
 
 	v3 "go.etcd.io/etcd/client/v3"
 )
 
 // LogTrace returns a [Trace] that writes all events to the logger:
 //
-//	session, err := concurrency.NewSession(client, concurrency.WithTrace(concurrency.LogTrace(slog.Default())))
+//	locks := concurrency.NewLocks(client, concurrency.WithTrace(concurrency.LogTrace(slog.Default())))
 //
-// Lost locks and sessions are errors. What has failed and is tried again is a warning. Acquired and released
-// locks, failed acquisitions and closed sessions are information. Everything else, such as renewals and
-// attempts of transactions, is debug output. Elections are logged like locks.
+// Lost locks and sessions are logged as errors, and failed requests as warnings. The outcomes of
+// acquisitions, releases, and opened and closed sessions have the level Info. Everything else, such
+// as renewals and transaction attempts, has the level Debug. Elections are logged like locks. Names
+// and keys that are not valid UTF-8 are escaped.
 //
-// The logger gets the context of the call that an event belongs to, so its handler can add a trace ID.
+// The logger receives the context of the call that caused the event, so its handler can add a trace
+// ID. LogTrace panics if logger is nil.
 func LogTrace(logger *slog.Logger) *Trace {
 	if logger == nil {
 		panic("concurrency: LogTrace: nil logger")
 	}
 	lock := func(level slog.Level, msg string) func(LineEvent) {
-		return func(e LineEvent) { logger.LogAttrs(e.Ctx, level, msg, e.attrs()...) }
+		return func(e LineEvent) {
+			if logger.Enabled(e.Ctx, level) {
+				logger.LogAttrs(e.Ctx, level, msg, e.attrs()...)
+			}
+		}
 	}
 	session := func(level slog.Level, msg string, e SessionEvent, attrs ...slog.Attr) {
 		logger.LogAttrs(context.Background(), level, msg, append(attrs, leaseAttr(e.Lease))...)
 	}
 	return &Trace{
-		Joined:   lock(slog.LevelDebug, "lock queue joined"),
-		Waiting:  lock(slog.LevelDebug, "waiting for lock"),
-		Acquired: lock(slog.LevelInfo, "lock acquired"),
-		GaveUp:   lock(slog.LevelInfo, "lock not acquired"),
+		Requested:  lock(slog.LevelDebug, "lock requested"),
+		Joined:     lock(slog.LevelDebug, "lock queue joined"),
+		Waiting:    lock(slog.LevelDebug, "waiting for lock"),
+		Acquired:   lock(slog.LevelInfo, "lock acquired"),
+		Reacquired: lock(slog.LevelDebug, "lock already held"),
+		GaveUp:     lock(slog.LevelInfo, "lock not acquired"),
 		Released: func(e LineEvent) {
 			if e.Err != nil {
 				lock(slog.LevelWarn, "lock release not confirmed")(e)
@@ -42,6 +53,8 @@ func LogTrace(logger *slog.Logger) *Trace {
 		Lost:       func(e LineEvent) { lock(lossLevel(e.Err), "lock lost")(e) },
 		LeftBehind: lock(slog.LevelWarn, "key left in lock queue"),
 		CleanedUp:  lock(slog.LevelInfo, "key deleted from lock queue"),
+		Opened:     func(e SessionEvent) { session(slog.LevelInfo, "session opened", e, slog.Duration("left", e.Left)) },
+		OpenFailed: func(e SessionEvent) { logger.Warn("session not opened", slog.Any("err", e.Err)) },
 		Renewed: func(e SessionEvent) {
 			session(slog.LevelDebug, "lease renewed", e, slog.Duration("took", e.RoundTrip), slog.Duration("left", e.Left))
 		},
@@ -59,7 +72,11 @@ func LogTrace(logger *slog.Logger) *Trace {
 		Attempt: func(a Attempt) {
 			attrs := []slog.Attr{slog.Int("number", a.Number)}
 			if a.Err != nil {
-				attrs = append(attrs, slog.Any("keys", a.Keys), slog.Any("err", a.Err))
+				keys := slices.Clone(a.Keys)
+				for i, key := range keys {
+					keys[i] = logText(key)
+				}
+				attrs = append(attrs, slog.Any("keys", keys), slog.Any("err", a.Err))
 			}
 			logger.LogAttrs(a.Ctx, slog.LevelDebug, "transaction attempted", attrs...)
 		},
@@ -78,7 +95,13 @@ func leaseAttr(id v3.LeaseID) slog.Attr { return slog.String("lease", hexID(id))
 
 // attrs are the fields of the event that are set.
 func (e LineEvent) attrs() []slog.Attr {
-	attrs := []slog.Attr{slog.String("name", e.Name), slog.String("key", e.Key)}
+	attrs := []slog.Attr{slog.String("name", logText(e.Name))}
+	if e.Key != "" {
+		attrs = append(attrs, slog.String("key", logText(e.Key)))
+	}
+	if e.Election {
+		attrs = append(attrs, slog.Bool("election", true))
+	}
 	if e.Token != 0 {
 		attrs = append(attrs, slog.Int64("token", e.Token))
 	}
@@ -86,7 +109,7 @@ func (e LineEvent) attrs() []slog.Attr {
 		attrs = append(attrs, slog.Int("position", e.Position))
 	}
 	if e.Ahead != "" {
-		attrs = append(attrs, slog.String("ahead", e.Ahead))
+		attrs = append(attrs, slog.String("ahead", logText(e.Ahead)))
 	}
 	if e.Waited != 0 {
 		attrs = append(attrs, slog.Duration("waited", e.Waited))
@@ -98,4 +121,13 @@ func (e LineEvent) attrs() []slog.Attr {
 		attrs = append(attrs, slog.Any("err", e.Err))
 	}
 	return attrs
+}
+
+// logText escapes s unless it is valid UTF-8. Handlers would replace or reject the invalid bytes.
+func logText(s string) string {
+	if utf8.ValidString(s) {
+		return s
+	}
+	quoted := strconv.Quote(s)
+	return quoted[1 : len(quoted)-1]
 }

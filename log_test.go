@@ -41,6 +41,13 @@ func TestLogTrace(t *testing.T) {
 			func() { trace.Joined(with(func(e *LineEvent) { e.Position, e.Ahead = 2, "a/2f" })) },
 			`DEBUG msg="lock queue joined" name=a key=a/1f token=7 position=2 ahead=a/2f`,
 		},
+		{
+			func() { trace.Requested(LineEvent{Ctx: ctx, Name: "a\xff", Election: true}) },
+			`DEBUG msg="lock requested" name=a\xff election=true`,
+		},
+		{func() { trace.Reacquired(lock) }, `DEBUG msg="lock already held" name=a key=a/1f token=7`},
+		{func() { trace.Opened(session) }, `INFO msg="session opened" left=1s lease=1f`},
+		{func() { trace.OpenFailed(closed) }, `WARN msg="session not opened" err="context canceled"`},
 		{func() { trace.Waiting(lock) }, `DEBUG msg="waiting for lock" name=a key=a/1f token=7`},
 		{
 			func() { trace.Acquired(with(func(e *LineEvent) { e.Waited = time.Second })) },
