@@ -121,7 +121,7 @@ func TestAlerts(t *testing.T) {
 			start: func(f *fleet) {
 				r := f.replica()
 				f.after(0, func() { f.lead(r, "leader", time.Hour) })
-				f.every(time.Minute, func() { r.network.Stall(6 * time.Second) })
+				f.every(31*time.Second, func() { r.network.Stall(6 * time.Second) })
 			},
 			firing: []string{"LockRenewalsFailing"},
 		},
@@ -129,10 +129,18 @@ func TestAlerts(t *testing.T) {
 			start: func(f *fleet) {
 				r := f.replica()
 				faults := fault.Wrap(r.client)
+				session, err := r.locks.Session(f.ctx)
+				require.NoError(f.t, err)
 				for i := range 5 {
-					f.after(0, func() { f.hold(r, fmt.Sprint("report-", i), time.Minute) })
+					mutex := concurrency.NewMutex(session, fmt.Sprint("report-", i))
+					require.NoError(f.t, mutex.Lock(f.ctx))
+					f.after(time.Minute, func() {
+						ctx, cancel := context.WithTimeout(f.ctx, time.Second)
+						defer cancel()
+						assert.Error(f.t, mutex.Unlock(ctx))
+					})
 				}
-				f.after(59*time.Second, func() { faults.Refuse(fault.Txn, 1e6, codes.Unavailable, "overloaded") })
+				faults.Refuse(fault.Txn, 1e6, codes.Unavailable, "overloaded")
 			},
 			firing: []string{"LockKeyLeftBehind", "LockRequestsRetried"},
 		},

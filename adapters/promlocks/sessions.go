@@ -66,7 +66,10 @@ func (m *sessionMetrics) onEnded(e concurrency.SessionEvent) {
 func (m *sessionMetrics) onLeftBehind(e concurrency.LineEvent) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.leftBehind[e.Key] = e.Lease
+	// If the session has ended, the key expires with the lease and no event follows.
+	if _, open := m.deadlines[e.Lease]; open {
+		m.leftBehind[e.Key] = e.Lease
+	}
 }
 
 func (m *sessionMetrics) onCleanedUp(e concurrency.LineEvent) {

@@ -85,6 +85,7 @@ func TestTrace_Sessions(t *testing.T) {
 	trace.CleanedUp(concurrency.LineEvent{Lease: 1, Key: "b/1"})
 	require.EqualValues(t, 2, value(t, registry, "lock_keys_left_behind"))
 	trace.Ended(concurrency.SessionEvent{Lease: 2})
+	trace.LeftBehind(concurrency.LineEvent{Lease: 2, Key: "late/2"})
 	require.InDelta(t, 3600, left(), 5)
 	require.EqualValues(t, 1, value(t, registry, "lock_keys_left_behind"))
 	trace.RenewalFailed(concurrency.SessionEvent{Lease: 1})

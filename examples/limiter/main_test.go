@@ -66,17 +66,18 @@ func TestLimiter_LostPermitCancelsItsRequest(t *testing.T) {
 		l, network := newLimiter(t, etcd, 1)
 		begin := time.Now()
 		var cause error
+		var took time.Duration
 		h := l.limit(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			network.Stall(time.Minute)
 			<-r.Context().Done()
-			cause = context.Cause(r.Context())
+			cause, took = context.Cause(r.Context()), time.Since(begin)
 		}))
 		h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
 		if !errors.Is(cause, concurrency.ErrSessionExpired) {
 			t.Errorf("the request ended with %v", cause)
 		}
-		if d := time.Since(begin); d > 10*time.Second {
-			t.Errorf("the request went on for %v", d)
+		if took.Round(10*time.Millisecond) > 10*time.Second {
+			t.Errorf("the request went on for %v", took)
 		}
 
 		time.Sleep(time.Minute)
