@@ -140,9 +140,20 @@ func TestAlerts(t *testing.T) {
 						assert.Error(f.t, mutex.Unlock(ctx))
 					})
 				}
-				faults.Refuse(fault.Txn, 1e6, codes.Unavailable, "overloaded")
+				faults.Refuse(fault.Txn, 1e6, codes.PermissionDenied, "etcdserver: permission denied")
 			},
-			firing: []string{"LockKeyLeftBehind", "LockRequestsRetried"},
+			firing: []string{"LockKeyLeftBehind"},
+		},
+		"retries": {
+			start: func(f *fleet) {
+				r := f.replica()
+				faults := fault.Wrap(r.client)
+				f.every(2*time.Second, func() {
+					faults.Refuse(fault.Txn, 4, codes.Unavailable, "etcdserver: leader changed")
+					f.hold(r, "orders", 0)
+				})
+			},
+			firing: []string{"LockRequestsRetried"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) { checkAlerts(t, record(t, tc.start), tc.firing, tc.resolved) })
