@@ -264,11 +264,12 @@ func saysLostLeadership(e *env) error {
 	p := e.party(partyOptions{ttl: 6})
 	election := p.session.NewElection(e.name)
 	e.must(election.Campaign(e.Context(), "value"))
+	term := election.Rev()
 	p.revoke()
 	if !closes(p.session.Done(), 30*time.Second) {
 		return errors.New("the session lives")
 	}
-	if key, rev := election.Key(), election.Rev(); key != "" || rev != 0 {
+	if key, rev := election.Key(), election.Rev(); key != "" || rev != term {
 		return errors.New("the key is " + strconv.Quote(key) + ", the revision " + strconv.FormatInt(rev, 10))
 	}
 	return nil

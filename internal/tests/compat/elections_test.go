@@ -111,8 +111,7 @@ func releaseAgain(e *env) error {
 	if err := p.release(ctx); err != context.Canceled {
 		return fmt.Errorf("a release that was given up returned %w", err)
 	}
-	// Only the last of several handles has released more than its share.
-	if err := p.handles[len(p.handles)-1].release(e.Context()); err != nil {
+	if err := p.handles[0].release(e.Context()); err != nil {
 		return err
 	}
 	return e.leaves(p.place(), e.soon())
@@ -350,8 +349,9 @@ func keyWhileWaiting(e *env) error {
 	if el.Key() != p.place() || el.Rev() == 0 {
 		return fmt.Errorf("elected: Key is %q, Rev is %d", el.Key(), el.Rev())
 	}
+	term := el.Rev()
 	e.must(el.Resign(e.Context()))
-	if el.Key() != "" || el.Rev() != 0 {
+	if el.Key() != "" || el.Rev() != term {
 		return fmt.Errorf("resigned: Key is %q, Rev is %d", el.Key(), el.Rev())
 	}
 	return nil

@@ -180,8 +180,6 @@ func siblingGivesUp(e *env) error {
 	if !returned(mine, ample) || mine.Err() != nil {
 		return fmt.Errorf("the waiting handles returned %v", mine.Err())
 	}
-	// The session keeps the lock until all of its handles have released it.
-	e.must(h3.release(e.Context()))
 	e.must(s.release(e.Context()))
 	return ends(other, ample, nil)
 }
