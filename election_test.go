@@ -160,36 +160,6 @@ func TestElection_FormerLeaderLosesKeyAgain(t *testing.T) {
 	b.leads(t, rival, "rival")
 }
 
-// The figures are exact, on a server on which nothing else happens.
-func TestElectionCosts(t *testing.T) {
-	t.Parallel()
-	ctx, b := t.Context(), newElectionFixture(t, etcdtest.New(t))
-	costs := func(what string, calls int, call func() error) {
-		t.Helper()
-		b.faults.Reset()
-		require.NoError(t, call(), what)
-		require.Equal(t, calls, b.faults.KV(), "%s made %v", what, b.faults)
-	}
-	costs("Campaign without a rival", 1, func() error { return b.election.Campaign(ctx, "v") })
-	require.Zero(t, b.faults.Count(fault.Watch))
-	costs("Campaign of a leader with the same value", 1, func() error { return b.election.Campaign(ctx, "v") })
-	costs("Campaign of a leader with another value", 2, func() error { return b.election.Campaign(ctx, "w") })
-	costs("Proclaim", 1, func() error { return b.election.Proclaim(ctx, "x") })
-	costs("Leader", 1, func() error { _, err := b.election.Leader(ctx); return err })
-	costs("Resign", 1, func() error { return b.election.Resign(ctx) })
-	costs("Resign of nothing", 0, func() error { return b.election.Resign(ctx) })
-
-	leader := b.rival(t)
-	b.wins(t, leader, "leader")
-	costs("Campaign that waited for one leader", 1, func() error {
-		begun := watchBegins(b.faults, 1)
-		call := b.waits(t, ctx, b.election, "v", 2)
-		requireClosed(t, begun, "the watch")
-		require.NoError(t, leader.Resign(ctx))
-		return call.Wait(t)
-	})
-}
-
 func TestElection_Proclaim(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()

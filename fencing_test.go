@@ -32,7 +32,7 @@ func TestGuard_FormerOwnerCannotCommit(t *testing.T) {
 		require.Equal(t, concurrency.ErrGuardFailed, put("while another holds", h.owns()))
 		require.NoError(t, rival.Unlock(ctx))
 
-		require.NoError(t, h.giveBack(ctx))
+		l.releaseLost(t, h)
 		require.NoError(t, h.take(ctx))
 		require.NoError(t, put("third", h.owns()))
 		require.Equal(t, concurrency.ErrGuardFailed, put("with an earlier ticket", stale))

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -118,7 +119,7 @@ func TestAcquire_CanceledBeforeResponse(t *testing.T) {
 	t.Parallel()
 	eachAcquisition(t, func(t *testing.T, l *lockTest, h holder) {
 		l.givesUp(t, 1, h.take)
-		require.Empty(t, l.sessionKeys(t), "the key is gone when the call returns")
+		l.requireWithdrawn(t)
 		require.NoError(t, h.take(t.Context()))
 	})
 }
@@ -144,6 +145,17 @@ func TestAcquire_PermanentError(t *testing.T) {
 		l.deny(fault.Txn)
 		l.requireError(t, rpctypes.ErrPermissionDenied, h.take(t.Context()))
 		require.Empty(t, l.sessionKeys(t))
+	})
+}
+
+// A request that is refused for its size has written nothing, so there is nothing to clean up.
+func TestAcquire_NameTooLong(t *testing.T) {
+	t.Parallel()
+	eachLock(t, allKinds, func(t *testing.T, l *lockTest, _ holder) {
+		_, h := l.kind.open(t, l.client, strings.Repeat("n", 1<<20))
+		require.ErrorContains(t, within(t, time.Second, func() error { return h.take(t.Context()) }), "large")
+		time.Sleep(time.Minute)
+		require.Equal(t, 1, l.faults.KV())
 	})
 }
 
@@ -310,11 +322,11 @@ func TestWait_HeaderProvesOwnership(t *testing.T) {
 		ctx := t.Context()
 		held := l.heldByOpponent(t)
 		call := startBlocked(t, ctx, h.take)
-		require.Nil(t, h.Header())
+		require.Nil(t, h.header())
 		require.NoError(t, held.giveBack(ctx))
 		require.NoError(t, call.Wait(t))
 		resp, err := l.outside.Get(ctx, l.name+"/",
-			append(clientv3.WithFirstCreate(), clientv3.WithRev(h.Header().Revision))...)
+			append(clientv3.WithFirstCreate(), clientv3.WithRev(h.header().Revision))...)
 		require.NoError(t, err)
 		require.Equal(t, h.Key(), string(resp.Kvs[0].Key))
 	})
@@ -328,12 +340,12 @@ func TestWait_ContextDone(t *testing.T) {
 		call := startBlocked(t, ctx, h.take)
 		cancel()
 		l.requireError(t, context.Canceled, promptly(t, call))
-		require.Empty(t, l.sessionKeys(t), "the key is gone when the call returns")
+		l.requireWithdrawn(t)
 
 		ctx, cancel = context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		l.requireError(t, context.DeadlineExceeded, promptly(t, startBlocked(t, ctx, h.take)))
-		require.Empty(t, l.sessionKeys(t))
+		l.requireWithdrawn(t)
 	})
 }
 
@@ -450,14 +462,14 @@ func TestRelease_AfterLoss(t *testing.T) {
 		"SessionClosed": func(t *testing.T, l *lockTest, _ holder) { require.NoError(t, l.session.Close()) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
+			eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 				require.NoError(t, h.take(t.Context()))
 				next := l.rival(t)
 				call := startBlocked(t, t.Context(), next.Lock)
 				lose(t, l, h)
 				require.NoError(t, promptly(t, call))
 				require.False(t, l.isTrue(t, h.owns()))
-				require.NoError(t, h.giveBack(t.Context()))
+				l.releaseLost(t, h)
 				require.Empty(t, l.sessionKeys(t))
 				require.True(t, l.owns(t, next))
 			})
@@ -501,7 +513,11 @@ func TestRelease_ContinuesAfterFailure(t *testing.T) {
 			eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 				require.NoError(t, h.take(t.Context()))
 				held, ctx := h.Ctx(), failure.prepare(t, l)
-				l.requireError(t, failure.want, within(t, time.Second, func() error { return h.giveBack(ctx) }))
+				want := failure.want
+				if l.ofLocks() {
+					want = nil // there is nothing that its caller could do
+				}
+				require.Equal(t, want, within(t, time.Second, func() error { return h.giveBack(ctx) }))
 				require.Equal(t, h.released, context.Cause(held))
 				l.waitCleanedUp(t)
 			})
@@ -583,7 +599,7 @@ func TestHandle_WithoutSession(t *testing.T) {
 			h := k.handle(&concurrency.Session{}, "name")
 			require.Empty(t, h.Key())
 			require.Zero(t, h.Rev())
-			require.Nil(t, h.Header())
+			require.Nil(t, h.header())
 			requireOurPanic(t, func() { h.take(t.Context()) })
 		})
 	}

@@ -30,7 +30,13 @@ type accessors interface {
 	Ctx() context.Context
 	Key() string
 	Rev() int64
-	Header() *etcdserverpb.ResponseHeader
+}
+
+// header returns the Header of a handle. Locks has none.
+func (h holder) header() *etcdserverpb.ResponseHeader {
+	return h.accessors.(interface {
+		Header() *etcdserverpb.ResponseHeader
+	}).Header()
 }
 
 func lockOf(s *concurrency.Session, name string) holder {
@@ -90,11 +96,44 @@ func (m lastKey) Key() string {
 	return keys[len(keys)-1]
 }
 
+// locksHandle makes one name of a Locks look like a handle. Its accessors refer to the last acquisition.
+type locksHandle struct {
+	*concurrency.Held
+	tb      testing.TB // at whose end the lock is released
+	locks   *concurrency.Locks
+	name    string
+	options []concurrency.LockOption
+}
+
+func (h *locksHandle) acquire(ctx context.Context, more ...concurrency.LockOption) error {
+	held, err := h.locks.Acquire(ctx, h.name, slices.Concat(h.options, more)...)
+	if err == nil {
+		h.Held = held
+		context.AfterFunc(h.tb.Context(), func() { held.Release(context.Background()) })
+	}
+	return err
+}
+
+func (h *locksHandle) do(ctx context.Context, work func(context.Context) error) error {
+	if work == nil {
+		return h.locks.Do(ctx, h.name, nil)
+	}
+	return h.locks.Do(ctx, h.name, func(ctx context.Context, held *concurrency.Held) error {
+		h.Held = held
+		return work(ctx)
+	}, h.options...)
+}
+
+func (h *locksHandle) release(ctx context.Context) error { return h.Release(ctx) }
+func (h *locksHandle) isOwner() clientv3.Cmp             { return h.IsOwner() }
+func (h *locksHandle) Rev() int64                        { return h.Token() }
+
 // lockKind is a way to hold a lock.
 type lockKind struct {
-	name   string
-	shared bool // holders of this kind don't exclude each other
-	handle func(s *concurrency.Session, name string) holder
+	name    string
+	shared  bool                                             // holders of this kind don't exclude each other
+	handle  func(s *concurrency.Session, name string) holder // nil for Locks
+	options []concurrency.LockOption                         // for Locks
 }
 
 var (
@@ -115,16 +154,39 @@ var (
 	reentrantKinds = slices.Concat(upstreamKinds, guardedKinds)
 	// handleKinds are bound to one session.
 	handleKinds = slices.Concat(reentrantKinds, []lockKind{localMutexKind})
-	allKinds    = handleKinds
+	// locksKinds replace a lost session, and wrap their errors.
+	locksKinds = []lockKind{
+		{name: "Locks"},
+		{name: "LocksShared", options: []concurrency.LockOption{concurrency.Shared()}, shared: true},
+		{name: "LocksPermits", options: []concurrency.LockOption{concurrency.Permits(1)}},
+	}
+	allKinds = slices.Concat(handleKinds, locksKinds)
 	// tryKinds can be acquired without waiting.
-	tryKinds = slices.DeleteFunc(slices.Clone(allKinds), func(k lockKind) bool { return k.name == electionKind.name })
+	tryKinds = kindsExcept(electionKind.name)
 )
+
+func kindsExcept(names ...string) []lockKind {
+	return slices.DeleteFunc(slices.Clone(allKinds), func(k lockKind) bool { return slices.Contains(names, k.name) })
+}
+
+func kindsNamed(names ...string) []lockKind {
+	return slices.DeleteFunc(slices.Clone(allKinds), func(k lockKind) bool { return !slices.Contains(names, k.name) })
+}
 
 // open returns a new session and a holder on it.
 func (k lockKind) open(tb testing.TB, c *clientv3.Client, name string) (*concurrency.Session, holder) {
 	tb.Helper()
-	s := session(tb, c)
-	return s, k.handle(s, name)
+	if k.handle != nil {
+		s := session(tb, c)
+		return s, k.handle(s, name)
+	}
+	h := &locksHandle{tb: tb, locks: concurrency.NewLocks(c), name: name, options: k.options}
+	tb.Cleanup(func() { h.locks.Close(context.Background()) })
+	s, err := h.locks.Session(tb.Context())
+	require.NoError(tb, err)
+	take := func(ctx context.Context) error { return h.acquire(ctx) }
+	try := func(ctx context.Context) error { return h.acquire(ctx, concurrency.MaxWait(0)) }
+	return s, holder{h, take, try, h.release, h.isOwner, h.do, concurrency.ErrLockReleased}
 }
 
 // eachLock runs a test in virtual time, once for each of the kinds. h belongs to the session of l.
@@ -188,10 +250,39 @@ func (l *lockTest) heldByOpponent(tb testing.TB) holder {
 	return h
 }
 
-// requireError requires the error itself, because programs compare it with ==.
+// ofLocks reports whether the kind under test is one of [locksKinds].
+func (l *lockTest) ofLocks() bool { return l.kind.name != "" && l.kind.handle == nil }
+
+// requireError checks the error of an acquisition. Handles must not wrap it, because programs
+// compare it with ==.
 func (l *lockTest) requireError(tb testing.TB, want, err error) {
 	tb.Helper()
-	require.Equal(tb, want, err)
+	if !l.ofLocks() {
+		require.Equal(tb, want, err)
+		return
+	}
+	require.ErrorIs(tb, err, want)
+	require.ErrorIs(tb, err, concurrency.ErrNotAcquired)
+}
+
+// requireWithdrawn checks that a canceled acquisition has left no key. Handles delete it before they
+// return, and Locks does so right afterwards.
+func (l *lockTest) requireWithdrawn(tb testing.TB) {
+	tb.Helper()
+	if l.ofLocks() {
+		etcdtest.Settle()
+	}
+	require.Empty(tb, l.sessionKeys(tb))
+}
+
+// releaseLost releases a lock that was lost. Only Locks reports that.
+func (l *lockTest) releaseLost(tb testing.TB, h holder) {
+	tb.Helper()
+	if err := h.giveBack(tb.Context()); l.ofLocks() {
+		require.ErrorIs(tb, err, concurrency.ErrLockLost)
+	} else {
+		require.NoError(tb, err)
+	}
 }
 
 // startBlocked starts a call that has to wait.

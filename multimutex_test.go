@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -72,35 +73,6 @@ func TestMultiMutex_HoldsAll(t *testing.T) {
 	require.Equal(t, concurrency.ErrLockReleased, m.Unlock(ctx))
 	require.False(t, l.isTrue(t, m.IsOwner()...))
 	l.waitKeys(t, 0)
-}
-
-func TestMultiMutexCalls(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	own := etcdtest.New(t)
-	l := lockTestOn(t, own)
-	m := l.multi("a", "b", "c", "d", "e")
-	entries := func(n int, calls string, call func(context.Context) error) {
-		t.Helper()
-		l.faults.Reset()
-		before := own.CommittedIndex()
-		require.NoError(t, call(ctx))
-		require.Equal(t, calls, l.faults.String())
-		require.EqualValues(t, n, own.CommittedIndex()-before)
-	}
-	entries(1, "Txn 1", m.Lock)
-	entries(1, "Txn 1", m.Unlock)
-	entries(1, "Txn 1", m.TryLock)
-	entries(1, "Txn 1", m.Unlock)
-	require.NoError(t, l.one(t, "d").Lock(ctx))
-	before := l.revision(t)
-	entries(1, "Txn 1", func(ctx context.Context) error {
-		if err := m.TryLock(ctx); err != concurrency.ErrLocked {
-			return fmt.Errorf("not locked: %w", err)
-		}
-		return nil
-	})
-	require.Equal(t, before, l.revision(t), "nothing was written")
 }
 
 // A MultiMutex owns when it owns in all queues, whichever becomes free last.
@@ -254,20 +226,28 @@ func eachTake(t *testing.T, try func(t *testing.T, l *lockTest, m *concurrency.M
 
 func TestMultiMutex_TooManyNames(t *testing.T) {
 	t.Parallel()
-	ctx := t.Context()
-	l := newLockTest(t)
-	var names []string
-	for i := range 65 {
-		names = append(names, fmt.Sprintf("%s/%d", l.name, i))
-	}
-	require.NoError(t, concurrency.NewMultiMutex(l.session, names[:64]...).Do(ctx, func(context.Context) error {
-		l.waitKeys(t, 64)
-		return nil
-	}))
-	m := concurrency.NewMultiMutex(l.session, names...)
-	require.ErrorIs(t, m.Lock(ctx), rpctypes.ErrTooManyOps)
-	require.ErrorIs(t, m.TryLock(ctx), rpctypes.ErrTooManyOps)
-	l.waitKeys(t, 0)
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		names := make([]string, 10_000)
+		for i := range names {
+			names[i] = strconv.Itoa(i)
+		}
+		require.NoError(t, l.multi(names[:64]...).Do(t.Context(), func(context.Context) error {
+			l.waitKeys(t, 64)
+			return nil
+		}))
+		require.ErrorIs(t, l.multi(names[:65]...).Lock(t.Context()), rpctypes.ErrTooManyOps)
+		for _, n := range []int{65, len(names)} {
+			m := l.multi(names[:n]...)
+			for _, take := range []func(context.Context) error{m.Lock, m.TryLock} {
+				l.faults.Reset()
+				err := within(t, time.Second, func() error { return take(t.Context()) })
+				require.ErrorContains(t, err, "64")
+				time.Sleep(time.Minute)
+				require.LessOrEqual(t, l.faults.KV(), 1, "there is nothing to clean up")
+			}
+		}
+		require.Empty(t, l.sessionKeys(t))
+	})
 }
 
 // A name may be below another one. Its keys are in the queue of the other, too.

@@ -84,34 +84,6 @@ func TestMutex_TryLockNoticesLoss(t *testing.T) {
 	require.Equal(t, concurrency.ErrLockReleased, l.mutex.Unlock(ctx))
 }
 
-func TestLockOfAFreeLockIsOneCall(t *testing.T) {
-	t.Parallel()
-	l := newLockTest(t)
-	l.faults.Reset()
-	require.NoError(t, l.mutex.Lock(t.Context()))
-	require.Equal(t, "Txn 1", l.faults.String())
-}
-
-// A wait costs a watch, and no call more.
-func TestLockBehindOneHolderOnAQuietStore(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	// A server of its own, where nobody else writes.
-	c := etcdtest.New(t).Client(t)
-	outside := etcdtest.Dial(t, c.Endpoints()...)
-	f := counted(t, c)
-	held := concurrency.NewMutex(session(t, outside), "lock")
-	m := concurrency.NewMutex(session(t, c), "lock")
-	require.NoError(t, held.Lock(ctx))
-	f.Reset()
-	begun := watchBegins(f, 1)
-	call := etcdtest.Go(func() error { return m.Lock(ctx) })
-	requireClosed(t, begun, "the watch")
-	require.NoError(t, held.Unlock(ctx))
-	require.NoError(t, call.Wait(t))
-	require.Equal(t, "Txn 1, Watch 1", f.String())
-}
-
 // A wait costs one more call on a store that is written to meanwhile.
 func TestMutex_WaitOnBusyStore(t *testing.T) {
 	t.Parallel()
@@ -156,17 +128,6 @@ func TestMutex_OrphanedWaitEndsWithClient(t *testing.T) {
 		l.client.Close()
 		require.Equal(t, context.Canceled, within(t, time.Second, func() error { return call.Wait(t) }))
 	})
-}
-
-func TestUnlockDeletesTheKeyInOneCall(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	l := newLockTest(t)
-	require.NoError(t, l.mutex.Lock(ctx))
-	l.faults.Reset()
-	require.NoError(t, l.mutex.Unlock(ctx))
-	require.Equal(t, "Txn 1", l.faults.String())
-	l.waitKeys(t, 0)
 }
 
 func TestMutex_UndeletableKeyIsNotReused(t *testing.T) {

@@ -115,7 +115,7 @@ func TestCtx_Causes(t *testing.T) {
 	}
 	for _, loss := range losses {
 		t.Run(loss.how, func(t *testing.T) {
-			eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
+			eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
 				require.NoError(t, h.take(t.Context()))
 				ctx := h.Ctx()
 				loss.lose(t, l, h)
@@ -123,9 +123,12 @@ func TestCtx_Causes(t *testing.T) {
 				if want == nil {
 					want = h.released
 				}
-				if got := cause(t, ctx); want == concurrency.ErrSessionExpired {
-					require.ErrorIs(t, got, want, "the watch tells of the key, or a renewal of the lease")
-				} else {
+				switch got := cause(t, ctx); {
+				case want == concurrency.ErrSessionExpired:
+					require.ErrorIs(t, got, want, "the watch reports the key, or a renewal the lease")
+				case want == concurrency.ErrClientClosed && l.ofLocks():
+					require.Contains(t, []error{want, concurrency.ErrClosed}, got, "Locks closes with its client")
+				default:
 					require.Equal(t, want, got)
 				}
 			})

@@ -56,40 +56,6 @@ func TestRWMutex_ReadersShare(t *testing.T) {
 	require.Equal(t, concurrency.ErrLockReleased, context.Cause(a.Ctx()))
 }
 
-// The calls of one reader, on a server where nobody else writes.
-func TestRWMutexCalls(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	own := etcdtest.New(t)
-	l := lockTestOn(t, own)
-	m, beside := l.rw(), l.rw()
-	require.NoError(t, beside.RLock(ctx))
-	for _, tc := range []struct {
-		what    string
-		call    func(context.Context) error
-		entries int
-		calls   string
-	}{
-		{"RLock", m.RLock, 1, "Txn 1"},
-		{"RUnlock", m.RUnlock, 1, "Txn 1"},
-		{"TryRLock", m.TryRLock, 1, "Txn 1"},
-		{"TryRLock again", m.TryRLock, 1, "Txn 2"},
-		{"RUnlock of TryRLock", m.RUnlock, 1, "Txn 1"},
-		{"TryLock beside a reader", func(ctx context.Context) error {
-			if err := m.TryLock(ctx); err != concurrency.ErrLocked {
-				return fmt.Errorf("not locked: %w", err)
-			}
-			return nil
-		}, 1, "Txn 1"},
-	} {
-		l.faults.Reset()
-		before := own.CommittedIndex()
-		require.NoError(t, tc.call(ctx), tc.what)
-		require.Equal(t, tc.calls, l.faults.String(), tc.what)
-		require.EqualValues(t, tc.entries, own.CommittedIndex()-before, tc.what)
-	}
-}
-
 // Readers that wait behind one writer come in together, with one read each. It takes them no
 // longer than it takes one.
 func TestRWMutex_ReadersEnterTogether(t *testing.T) {

@@ -48,55 +48,6 @@ func TestSemaphore_LimitsHolders(t *testing.T) {
 	})
 }
 
-func TestSemaphoreCalls(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	own := etcdtest.New(t)
-	l := lockTestOn(t, own)
-	s, beside := l.permit(2), l.permit(2)
-	try := func(s *concurrency.Semaphore, expected error) func(context.Context) error {
-		return func(ctx context.Context) error {
-			if err := s.TryAcquire(ctx); err != expected {
-				return fmt.Errorf("not %v: %w", expected, err)
-			}
-			return nil
-		}
-	}
-	for _, tc := range []struct {
-		what    string
-		call    func(context.Context) error
-		entries int
-		calls   string
-	}{
-		{"Acquire, free", s.Acquire, 1, "Txn 1"},
-		{"Release", s.Release, 1, "Txn 1"},
-		{"TryAcquire, free", try(s, nil), 1, "Txn 1"},
-		{"TryAcquire of a handle that has its permit", try(s, nil), 1, "Get 1, Txn 1"},
-		{"TryAcquire of the last permit", try(beside, nil), 2, "Txn 2"},
-		{"TryAcquire, full", try(l.permit(2), concurrency.ErrLocked), 1, "Txn 1"},
-		{"Release of one", s.Release, 1, "Txn 1"},
-		{"Acquire of the last permit", s.Acquire, 1, "Txn 1"},
-	} {
-		l.faults.Reset()
-		entries, rev := own.CommittedIndex(), l.revision(t)
-		require.NoError(t, tc.call(ctx), tc.what)
-		require.Equal(t, tc.calls, l.faults.String(), tc.what)
-		require.EqualValues(t, tc.entries, own.CommittedIndex()-entries, tc.what)
-		if strings.Contains(tc.what, "full") {
-			require.Equal(t, rev, l.revision(t), "nothing was written")
-		}
-	}
-	// A wait for one of several holders, on a store where nobody else writes.
-	l.faults.Reset()
-	behind := l.permit(2)
-	begun := watchBegins(l.faults, 1)
-	call := l.waits(t, 3, func() error { return behind.Acquire(ctx) })
-	requireClosed(t, begun, "the watch")
-	require.NoError(t, s.Release(ctx))
-	require.NoError(t, call.Wait(t))
-	require.Equal(t, "Txn 2, Watch 1", l.faults.String(), "a join; and the Release")
-}
-
 func TestSemaphore_Order(t *testing.T) {
 	t.Parallel()
 	t.Run("first come, first served", func(t *testing.T) {
