@@ -1,6 +1,7 @@
 package concurrency
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
@@ -41,7 +42,7 @@ func (a *acquisition) run(ctx context.Context, take func(view) error) (err error
 	l.use()
 	defer l.unuse()
 	if err := a.checkLease(); err != nil {
-		return err
+		return cmp.Or(ctx.Err(), err) // programs leave their loops on the error of ctx
 	}
 	a.enter()
 	// A hook or the client may panic. Then nothing is known of the key, as after a lost response.

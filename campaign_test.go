@@ -51,3 +51,14 @@ func TestElection_GuardFromKeyAndRev(t *testing.T) {
 		require.False(t, resp.Succeeded)
 	})
 }
+
+// A loop that campaigns until it is canceled has to end, even if its session was closed first.
+func TestElection_CanceledOnAClosedSession(t *testing.T) {
+	t.Parallel()
+	eachLock(t, upstreamKinds, func(t *testing.T, l *lockTest, h holder) {
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		require.NoError(t, l.session.Close())
+		require.Equal(t, context.Canceled, h.take(ctx))
+	})
+}

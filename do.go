@@ -88,6 +88,8 @@ func (o *ownership) releaseAfter(ctx context.Context, held *hold, loss error) er
 		return nil
 	case header != nil:
 		return ErrKeyDeleted // before the watch has noticed it
+	case o.queue.lossCause() == ErrLeaseGone:
+		return ErrLeaseGone // perhaps during the work
 	case bound.Err() != nil:
 		return unconfirmedRelease{ctx.Err()}
 	case o.queue.lease().loss() != nil:

@@ -2,6 +2,7 @@ package concurrency
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 )
 
@@ -12,20 +13,20 @@ const watchDelay = 50 * time.Millisecond
 // ownedContext is canceled when the ownership by a grant ends.
 type ownedContext struct {
 	context.Context
-	cancel context.CancelCauseFunc
-	queue  queue
-	grant  *grant
-	rev    int64       // at which the ticket existed; 0 if unknown
-	timer  *time.Timer // calls watch
-	detach func() bool // from the grant
+	cancel  context.CancelCauseFunc
+	queue   queue
+	grant   *grant
+	watched atomic.Bool
+	timer   *time.Timer // calls watch
+	detach  func() bool // from the grant
 }
 
 // follow returns the context of the ownership by g, whose ticket existed at the revision rev.
 func (q queue) follow(g *grant, rev int64) *ownedContext {
-	c := &ownedContext{queue: q, grant: g, rev: rev}
+	c := &ownedContext{queue: q, grant: g}
 	c.Context, c.cancel = context.WithCancelCause(q.session.ctx)
 	c.detach = context.AfterFunc(g.over, c.check)
-	c.timer = time.AfterFunc(watchDelay, c.watch)
+	c.timer = time.AfterFunc(watchDelay, func() { c.watch(rev) })
 	return c
 }
 
@@ -54,18 +55,20 @@ func (c *ownedContext) end(cause error) {
 // watchNow starts the watch without the delay.
 func (c *ownedContext) watchNow() {
 	if c.timer.Stop() {
-		c.watch()
+		c.watch(0) // with the present, because a watch that begins in the past lags at first
 	}
 }
 
-// watch watches the keys of the grant until the context is canceled.
-func (c *ownedContext) watch() {
+// watch watches the keys of the grant until the context is canceled. They existed at the revision
+// rev, or 0 if that is unknown.
+func (c *ownedContext) watch(rev int64) {
 	if c.Context.Err() != nil {
 		return
 	}
+	c.watched.Store(true)
 	l := c.queue.lease()
 	for _, t := range c.queue.tickets(c.grant.ticket) {
-		stop := l.state.watches.OnDelete(l.client.Ctx(), l.patience(), t.key, t.rev, c.rev, func(deleted bool) {
+		stop := l.state.watches.OnDelete(l.client.Ctx(), l.patience(), t.key, t.rev, rev, func(deleted bool) {
 			l.background(func(ctx context.Context) { c.notice(ctx, deleted) })
 		})
 		context.AfterFunc(c.Context, stop)

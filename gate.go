@@ -3,7 +3,6 @@ package concurrency
 import (
 	"container/list"
 	"sync"
-	"time"
 )
 
 // gates order the goroutines of one [Locks] that want the same name, so that those who would have to
@@ -23,8 +22,7 @@ type gate struct {
 	outside list.List   // of *place
 	kind    string      // of the rule of those that were admitted
 	count   [stages]int // places in each stage
-	// progress is when etcd has last responded to an admitted place, or when the gate was created.
-	progress time.Time
+	hurried bool        // a place outside may be overdue
 }
 
 // stage is how far a place has got.
@@ -32,6 +30,7 @@ type stage int
 
 const (
 	outside stage = iota
+	rejected
 	joining
 	queued // in etcd, behind other processes
 	holding
@@ -41,15 +40,16 @@ const (
 
 // place is one call at a gate.
 type place struct {
-	rule     rule
-	gate     *gate
-	stage    stage
-	element  *list.Element // while it is outside
-	admitted chan struct{}
+	rule    rule
+	gate    *gate
+	stage   stage
+	element *list.Element // while it is outside
+	decided chan struct{} // closed when it is admitted or rejected after a wait
+	overdue bool          // it can't wait for holders any more
 }
 
 // enter adds a place to the gate of the name. It returns nil if the place is admitted at once, and
-// otherwise a channel that is closed when it is. The caller calls leave in any case.
+// otherwise its channel decided. The caller calls leave in any case.
 func (gs *gates) enter(name string, p *place) <-chan struct{} {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
@@ -58,40 +58,26 @@ func (gs *gates) enter(name string, p *place) <-chan struct{} {
 		if gs.of == nil {
 			gs.of = map[string]*gate{}
 		}
-		g = &gate{name: name, progress: time.Now()}
+		g = &gate{name: name}
 		gs.of[name] = g
 	}
 	p.gate = g
 	g.count[outside]++
-	if g.outside.Len() == 0 && g.hasRoom(p.rule) {
+	if g.outside.Len() == 0 && g.hasRoom(p) {
 		g.admit(p)
 		return nil
 	}
-	p.element, p.admitted = g.outside.PushBack(p), make(chan struct{})
-	return p.admitted
+	p.element, p.decided = g.outside.PushBack(p), make(chan struct{})
+	return p.decided
 }
 
-// hurry is called for a place that can't wait any longer. It admits the place if only maxPending
-// has kept it out. Otherwise it returns what those ahead are waiting for.
-func (gs *gates) hurry(p *place) error {
+// hurry marks a place as overdue. It still waits for requests in flight, because only their responses
+// show whether the lock is taken, or free, or etcd is unavailable.
+func (gs *gates) hurry(p *place) {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
-	g := p.gate
-	if p.stage != outside {
-		return nil
-	}
-	fits := g.count[queued] == 0
-	for e, ahead := g.outside.Front(), g.admitted(); fits; e, ahead = e.Next(), ahead+1 {
-		fits = g.fits(e.Value.(*place).rule, ahead)
-		if fits && e == p.element {
-			g.admit(p)
-			return nil
-		}
-	}
-	if g.count[queued]+g.count[holding] == 0 && time.Since(g.progress) >= responseWait {
-		return ErrUnavailable
-	}
-	return ErrLocked
+	p.overdue, p.gate.hurried = true, true
+	p.gate.update()
 }
 
 // advance moves a place that was admitted to another stage.
@@ -99,10 +85,7 @@ func (gs *gates) advance(p *place, to stage) {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
 	p.gate.move(p, to)
-	if to != joining {
-		p.gate.progress = time.Now()
-	}
-	p.gate.admitNext()
+	p.gate.update()
 }
 
 // leave takes a place from its gate.
@@ -114,8 +97,8 @@ func (gs *gates) leave(p *place) {
 		g.outside.Remove(p.element)
 	}
 	g.count[p.stage]--
-	g.admitNext()
-	if g.admitted() == 0 {
+	g.update()
+	if p.stage != rejected && g.admitted() == 0 { // the name may have another gate since a rejection
 		delete(gs.of, g.name)
 	}
 }
@@ -129,31 +112,52 @@ func (g *gate) fits(r rule, ahead int) bool {
 	return ahead == 0 || r.kind != "" && r.kind == g.kind && (r.limit == 0 || ahead < r.limit)
 }
 
-func (g *gate) hasRoom(r rule) bool {
-	return g.fits(r, g.admitted()) && g.count[joining]+g.count[queued] < maxPending
+func (g *gate) hasRoom(p *place) bool {
+	return g.fits(p.rule, g.admitted()) && (p.overdue || g.count[joining]+g.count[queued] < maxPending)
 }
 
-func (g *gate) admitNext() {
+// update rejects and admits the places outside, as far as that can be decided.
+func (g *gate) update() {
+	if g.hurried && g.count[queued]+g.count[holding] > 0 {
+		g.rejectOverdue()
+	}
 	for g.outside.Len() > 0 {
 		p := g.outside.Front().Value.(*place)
-		if !g.hasRoom(p.rule) {
+		if !g.hasRoom(p) {
 			return
 		}
 		g.admit(p)
 	}
 }
 
+// rejectOverdue rejects the overdue places that would have to wait for a holder.
+func (g *gate) rejectOverdue() {
+	g.hurried = false
+	ahead, open := g.count[joining]+g.count[holding], g.count[queued] == 0
+	for e := g.outside.Front(); e != nil; {
+		p := e.Value.(*place)
+		e = e.Next()
+		fits := open && g.fits(p.rule, ahead)
+		if p.overdue && !fits {
+			g.move(p, rejected)
+		} else {
+			ahead, open, g.hurried = ahead+1, fits, g.hurried || p.overdue
+		}
+	}
+}
+
 func (g *gate) admit(p *place) {
 	g.kind = p.rule.kind
 	g.move(p, joining)
-	if p.element != nil {
-		g.outside.Remove(p.element)
-		close(p.admitted)
-	}
 }
 
 func (g *gate) move(p *place, to stage) {
 	g.count[p.stage]--
 	g.count[to]++
 	p.stage = to
+	if p.element != nil {
+		g.outside.Remove(p.element)
+		p.element = nil
+		close(p.decided)
+	}
 }

@@ -87,6 +87,12 @@ func (h *Held) release(ctx context.Context) error {
 		r.err = ctx.Err()
 	case <-timeout.C:
 		r.err = ErrNoAnswer
+		h.call.traceLeftBehind(h.hold.ticket, r.err)
+		h.call.lease().background(func(context.Context) {
+			if (<-done).err == nil {
+				h.call.traceCleanedUp(h.hold.ticket)
+			}
+		})
 	}
 	loss = cmp.Or(r.loss, loss)
 	if trace := h.call.trace; loss != nil {
@@ -97,15 +103,15 @@ func (h *Held) release(ctx context.Context) error {
 	return loss
 }
 
-// remove deletes the ticket, and lets the next goroutine in. If a server finds the ticket gone,
-// remove returns the cause.
+// remove deletes the ticket, and lets the next goroutine in. If a server has reported that the
+// ticket or its lease is gone, remove returns the cause.
 func (h *Held) remove(ctx context.Context) (loss, err error) {
 	c := h.call
 	defer c.locks.gates.leave(&c.place)
 	c.locks.gates.advance(&c.place, releasing)
 	c.slots().release(h.hold, true)
 	header, err := c.leave(ctx, h.hold.grant)
-	if err == ErrSessionExpired && header != nil {
+	if err == ErrSessionExpired && (header != nil || c.lossCause() == ErrLeaseGone) {
 		ctx, cancel := context.WithTimeout(ctx, cleanUpWait)
 		defer cancel()
 		return c.verifiedLossCause(ctx), nil

@@ -3,14 +3,17 @@ package concurrency_test
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -124,4 +127,39 @@ func TestHold_ReleaseAfterTheDeadline(t *testing.T) {
 			})
 		}
 	}
+}
+
+// Another call finds the lease gone, and so cancels the release that would have shown the loss.
+func TestHold_LeaseRevokedDuringShortWork(t *testing.T) {
+	t.Parallel()
+	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
+		do := startBlocked(t, t.Context(), func(ctx context.Context) error {
+			return h.during(ctx, func(context.Context) error {
+				revoke(t, l.outside, l.session)
+				t.Cleanup(l.faults.Hold(fault.Txn, 1).Open)
+				return nil
+			})
+		})
+		require.Equal(t, rpctypes.ErrLeaseNotFound, l.mutex.Lock(t.Context()))
+		require.ErrorIs(t, do.Wait(t), concurrency.ErrLeaseGone)
+	})
+}
+
+func TestHold_UnwatchedLocalMutexIsNotPassedOn(t *testing.T) {
+	t.Parallel()
+	localMutexKind.run(t, func(t *testing.T, l *lockTest, h holder) {
+		ctx := t.Context()
+		l.network.SetRoundTrip(virtual.RoundTrip{Min: 10 * time.Millisecond, Max: 10 * time.Millisecond})
+		require.NoError(t, h.take(ctx))
+		require.NoError(t, h.giveBack(ctx))
+		var next *etcdtest.Call
+		require.ErrorIs(t, h.during(ctx, func(context.Context) error {
+			next = etcdtest.Go(func() error { return h.take(ctx) })
+			l.delete(t, h.Key())
+			l.held(t)
+			synctest.Wait()
+			return nil
+		}), concurrency.ErrKeyDeleted)
+		etcdtest.RequireBlocked(t, next)
+	})
 }

@@ -24,7 +24,6 @@ type keeper struct {
 
 	ctx    context.Context // canceled when the Locks is closed
 	cancel context.CancelFunc
-	orphan context.CancelFunc // cancels options.ctx, and so ends all sessions without a request
 	start  func()
 	done   chan struct{} // closed when all sessions are closed
 	err    error         // of closing the last one
@@ -59,7 +58,7 @@ func newKeeper(client *v3.Client, o sessionOptions) *keeper {
 		o.trace, o.hooks = &k.trace.Trace, k.trace.hookQueue
 	}
 	k.ctx, k.cancel = context.WithCancel(o.ctx)
-	o.ctx, k.orphan = context.WithCancel(context.WithoutCancel(o.ctx))
+	o.ctx = context.WithoutCancel(o.ctx) // sessions last until their holders have released
 	k.options = o
 	k.start = sync.OnceFunc(func() { go k.run() })
 	return k
@@ -113,7 +112,7 @@ func (k *keeper) publish(s *keptSession, failure error, refused bool) {
 func (k *keeper) retire(s *keptSession) error {
 	s.users.Wait()
 	if s.lent.Load() && context.Cause(s.ctx) == ErrDeadline {
-		retry.Sleep(k.options.ctx, time.Until(s.Deadline())+k.options.margin)
+		retry.Sleep(k.client.Ctx(), time.Until(s.Deadline())+k.options.margin)
 	}
 	return s.Close()
 }
@@ -193,7 +192,6 @@ func (k *keeper) explain(ctx context.Context, err error) error {
 func (k *keeper) close(ctx context.Context) error {
 	k.cancel()
 	k.start()
-	defer k.orphan()
 	// A deferred Close often gets the context whose end has begun the shutdown.
 	bound, cancel := lingering(ctx)
 	defer cancel()

@@ -59,7 +59,9 @@ func TestLocks_Outage(t *testing.T) {
 		s.Server().Stop()
 		for range 2 { // with a session, and without
 			first := s.start("lock", concurrency.MaxWait(2*time.Second))
+			try := s.start("lock", concurrency.MaxWait(0))
 			requireNotAcquired(t, s.Do(t.Context(), "lock", noWork, concurrency.MaxWait(2*time.Second)), concurrency.ErrUnavailable)
+			requireNotAcquired(t, try.Wait(t), concurrency.ErrUnavailable)
 			requireNotAcquired(t, first.Wait(t), concurrency.ErrUnavailable)
 			s.Sleep(10 * time.Minute)
 			require.ErrorIs(t, s.Health(), concurrency.ErrUnavailable)
@@ -101,10 +103,25 @@ func TestLocks_CloseWithCanceledContext(t *testing.T) {
 		require.False(t, lives(t, s.outside, lease))
 
 		stuck := openLocks(t, s.client, concurrency.WithTTL(10))
-		mustAcquire(t, stuck, "lock")
+		held := mustAcquire(t, stuck, "lock")
 		require.Equal(t, context.Canceled, stuck.Close(ctx))
-		s.Sleep(5 * time.Second)
-		require.Len(t, etcdtest.Keys(t, s.outside, "lock/"), 1)
-		etcdtest.WaitKeys(t, s.outside, "lock/", 0)
+		s.Sleep(time.Minute)
+		require.NoError(t, held.Release(t.Context()))
+		require.NoError(t, stuck.Close(t.Context()))
+	})
+}
+
+// A restart extends the lost lease, which a holder of another name keeps from being revoked.
+func TestLocks_WaiterDeletesItsKeyOnALostSession(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		mustAcquire(t, s.Locks, "unrelated")
+		held := mustAcquire(t, openLocks(t, s.outside, concurrency.WithTTL(600)), "lock")
+		waiter := s.start("lock")
+		s.Server().Stop()
+		s.Sleep(70 * time.Second)
+		require.NoError(t, s.Server().Start())
+		s.Sleep(10 * time.Second)
+		require.NoError(t, held.Release(t.Context()))
+		require.NoError(t, promptly(t, waiter))
 	})
 }

@@ -15,7 +15,8 @@ import (
 //
 // Goroutines get the lock in the order in which they asked, and so do sessions. If goroutines of the session wait when
 // the lock is unlocked, the session keeps it for the next of them. It does so for 20 times as long as a release takes,
-// and at most for a second. Then it releases the lock, and its goroutines queue up behind the other sessions.
+// and at most for a second. Then it releases the lock, and its goroutines queue up behind the other sessions. It also releases
+// the lock after work that began with nobody waiting and took less than 50 ms, because its key was not watched.
 //
 // A LocalMutex is not reentrant: a goroutine that locks it twice waits for itself.
 //

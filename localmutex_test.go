@@ -453,6 +453,7 @@ func TestLocalMutexDo(t *testing.T) {
 			ctx := t.Context()
 			var former context.Context
 			working, stop := make(chan struct{}), make(chan struct{})
+			join := m.faults.Hold(fault.Txn, 1)
 			one := etcdtest.Go(func() error {
 				return m.lock.Do(ctx, func(ctx context.Context) error {
 					former = ctx
@@ -461,7 +462,7 @@ func TestLocalMutexDo(t *testing.T) {
 					return errWork
 				})
 			})
-			requireClosed(t, working, "the work")
+			settled(t, one)
 			two := etcdtest.Go(func() error {
 				return m.lock.Do(ctx, func(ctx context.Context) error {
 					assert.Error(t, former.Err())
@@ -471,10 +472,11 @@ func TestLocalMutexDo(t *testing.T) {
 				})
 			})
 			settled(t, two)
+			join.Open()
+			requireClosed(t, working, "the work")
 			close(stop)
 			require.Equal(t, errWork, one.Wait(t))
 			require.NoError(t, two.Wait(t))
-			require.Equal(t, 2, m.faults.Count(fault.Txn))
 			m.waitKeys(t, 0)
 		}},
 		teamTest{"tells a loss", func(t *testing.T, m team) {

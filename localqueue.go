@@ -168,6 +168,9 @@ func (q *localQueue) context(t *turn) context.Context {
 	if t.end == nil {
 		// The context of the Mutex lasts while the session owns, so one watch serves all turns.
 		owned := t.owner.context()
+		if c, ok := owned.(*ownedContext); ok && len(q.waiting) > 0 {
+			c.watchNow()
+		}
 		t.ctx, t.end = during(owned, owned)
 	}
 	return t.ctx
@@ -178,11 +181,11 @@ func (q *localQueue) context(t *turn) context.Context {
 // lease of an orphaned session ends.
 func (o *ownership) canPassOn(held *hold, next *Mutex) bool {
 	o.mu.Lock()
-	ctx := o.ctx
-	if o.owned != nil {
-		o.owned.watchNow() // no release will tell the next goroutine that the key was deleted
-	}
+	ctx, unwatched := o.ctx, o.owned != nil && !o.owned.watched.Load()
 	o.mu.Unlock()
+	if unwatched {
+		return false // only a release can show whether the key still exists
+	}
 	l := o.queue.lease()
 	return next.queue.lease() == l && l.ctx.Err() == nil && o.owns(held) && (ctx == nil || ctx.Err() == nil)
 }

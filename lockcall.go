@@ -40,14 +40,14 @@ func (c *lockCall) acquire(ctx context.Context) (held *Held, err error) {
 	defer context.AfterFunc(sessions.ctx, cancel)()
 
 	c.place.rule = c.rule
-	admitted := c.locks.gates.enter(c.name, &c.place)
+	decided := c.locks.gates.enter(c.name, &c.place)
 	defer func() {
 		if held == nil {
 			c.locks.gates.leave(&c.place)
 		}
 	}()
-	if admitted != nil {
-		err = c.awaitGate(bound, admitted)
+	if decided != nil {
+		err = c.awaitGate(bound, decided)
 	}
 	for n := 0; err == nil; n++ {
 		if held, err = c.attempt(bound); err == nil {
@@ -75,22 +75,27 @@ func (c *lockCall) bound(ctx context.Context) (context.Context, context.CancelFu
 func (c *lockCall) overdue() bool { return c.bounded && !time.Now().Before(c.deadline) }
 
 // awaitGate waits for the goroutines that came before.
-func (c *lockCall) awaitGate(ctx context.Context, admitted <-chan struct{}) error {
+func (c *lockCall) awaitGate(ctx context.Context, decided <-chan struct{}) error {
 	if !c.overdue() {
 		c.trace.waitingLocally()
-		var timeout <-chan time.Time
-		if c.bounded {
-			timeout = time.After(time.Until(c.deadline))
-		}
+	}
+	var timeout <-chan time.Time
+	if c.bounded {
+		timeout = time.After(time.Until(c.deadline))
+	}
+	for {
 		select {
-		case <-admitted:
+		case <-decided:
+			if c.place.stage == rejected {
+				return ErrLocked
+			}
 			return nil
+		case <-timeout:
+			c.locks.gates.hurry(&c.place)
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-timeout:
 		}
 	}
-	return c.locks.gates.hurry(&c.place)
 }
 
 // attempt queues in etcd with the current session and a new key.
@@ -124,6 +129,9 @@ func (c *lockCall) attempt(ctx context.Context) (held *Held, err error) {
 		held = newHeld(c, s, h, v.header.Revision)
 		return nil
 	})
+	if err == ErrLocked {
+		c.locks.gates.advance(&c.place, queued) // those who can't wait need not ask again
+	}
 	return held, err
 }
 
@@ -136,8 +144,12 @@ func (c *lockCall) waitInQueue(ctx context.Context, v view) (view, error) {
 		defer cancel()
 	}
 	v, err := c.waitForTurn(ctx, v)
-	if err != nil && context.Cause(ctx) == ErrLocked {
+	switch q := c.queue; {
+	case err != nil && context.Cause(ctx) == ErrLocked:
 		err = ErrLocked
+	case err == ErrSessionExpired && q.lossCause() == ErrDeadline:
+		// The lease is not revoked while holders of other names work, and the key would block this one.
+		q.lease().background(func(ctx context.Context) { q.removeAfterLoss(ctx, v.mine) })
 	}
 	return v, err
 }

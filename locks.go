@@ -36,8 +36,8 @@ type Locks struct {
 // NewLocks returns the locks of a client. It makes no request.
 //
 // The options apply to each of its sessions. With [WithLease], or an option that [NewSession]
-// rejects, all calls return an error. When the context given with [WithContext] is done, new
-// callers are rejected and holders are canceled, as by [Locks.Close]. NewLocks panics if client or
+// rejects, all calls return an error. When the context given with [WithContext] is done, the
+// Locks closes itself; see [Locks.Close]. NewLocks panics if client or
 // an option is nil.
 func NewLocks(client *v3.Client, opts ...SessionOption) *Locks {
 	if client == nil {
@@ -93,7 +93,8 @@ func (o *lockOptions) setRule(r rule) {
 //
 //   - an error that wraps [ErrNotAcquired] if it has not called work, see [Locks.Acquire];
 //   - an error that wraps [ErrLockLost], and the error of work, if the lock was lost meanwhile;
-//   - the error of work otherwise, together with [ErrClosed] if it has failed after Close.
+//   - the error of work otherwise, together with [ErrClosed] if it has failed after Close. It never
+//     matches ErrNotAcquired, even if work has failed to acquire another lock.
 //
 // So if the work has succeeded under the lock, Do returns nil, and a slow release continues in the
 // background. Do panics if work is nil.
@@ -116,8 +117,21 @@ func (l *Locks) Do(ctx context.Context, name string, work func(context.Context, 
 		}
 		err = joinErrors(held.Release(context.WithoutCancel(ctx)), err)
 	}()
-	return work(inner, held)
+	if err = work(inner, held); errors.Is(err, ErrNotAcquired) {
+		return nestedError{err}
+	}
+	return err
 }
+
+// nestedError is the error of work that has failed to acquire another lock. It matches all that the
+// error does except ErrNotAcquired, which would say that the work has not run.
+type nestedError struct{ error }
+
+func (e nestedError) Is(target error) bool {
+	return target != ErrNotAcquired && errors.Is(e.error, target)
+}
+
+func (e nestedError) As(target any) bool { return errors.As(e.error, target) }
 
 // Acquire waits for the lock with the name. ctx bounds only the wait. The caller has to call
 // [Held.Release], also after the lock was lost. Use [Name] for names that contain user data.
@@ -148,6 +162,9 @@ func (l *Locks) Acquire(ctx context.Context, name string, opts ...LockOption) (*
 // Session returns the current session, for elections, a [MultiMutex] or keys of the program's own.
 // If there is none, it waits until one is open. Do not close it. When it has ended, call Session
 // again. Its errors are the reasons that [Locks.Acquire] lists.
+//
+// Close waits only for the locks of Do and Acquire. Stop other work on the session before closing
+// the Locks, as before [Session.Close].
 func (l *Locks) Session(ctx context.Context) (*Session, error) {
 	checkContext(ctx)
 	s, err := l.keeper().use(ctx)
@@ -169,9 +186,9 @@ func (l *Locks) Health() error { return l.keeper().health() }
 // Close rejects new callers, fails those that wait, and cancels the contexts of the holders with
 // the cause [ErrClosed]. It waits until they have released their locks, and then revokes the lease.
 //
-// Half a second after ctx is done, Close gives up and returns ctx.Err(). The lease is then neither
-// revoked nor renewed, so locks that are still held stay taken until they are released or their TTL
-// has passed. Close may be called more than once, but not by a holder.
+// Half a second after ctx is done, Close returns ctx.Err() and continues in the background: holders
+// keep their locks until they release them or the client is closed. Close may be called more than
+// once, but not by a holder.
 func (l *Locks) Close(ctx context.Context) error {
 	checkContext(ctx)
 	return l.keeper().close(ctx)

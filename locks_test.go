@@ -188,6 +188,7 @@ func TestLocks_LostKey(t *testing.T) {
 }
 
 func TestLocks_SlowRelease(t *testing.T) {
+	r := &record{}
 	runService(t, func(t *testing.T, s *service) {
 		began := time.Now()
 		require.NoError(t, s.Do(t.Context(), "lock", func(context.Context, *concurrency.Held) error {
@@ -196,7 +197,9 @@ func TestLocks_SlowRelease(t *testing.T) {
 		}))
 		require.Less(t, time.Since(began), 2*time.Second)
 		etcdtest.WaitKeys(t, s.outside, "lock/", 0)
-	})
+		r.one(t, "CleanedUp")
+		require.Equal(t, []string{"Joined", "Acquired", "LeftBehind", "Released", "CleanedUp"}, r.names())
+	}, r.option())
 }
 
 func TestLocks_WorkFailsOrPanics(t *testing.T) {
@@ -227,5 +230,15 @@ func TestLocks_InvalidInput(t *testing.T) {
 		requireOurPanic(t, func() { concurrency.NewLocks(nil) })
 		requireOurPanic(t, func() { _ = new(concurrency.Locks).Health() })
 		requireOurPanic(t, func() { new(concurrency.Held).Token() })
+	})
+}
+
+func TestLocks_NestedFailureShowsThatTheWorkRan(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		err := s.Do(t.Context(), "lock", func(ctx context.Context, _ *concurrency.Held) error {
+			return s.Do(ctx, "lock", noWork, concurrency.MaxWait(0))
+		})
+		require.ErrorIs(t, err, concurrency.ErrLocked)
+		require.NotErrorIs(t, err, concurrency.ErrNotAcquired)
 	})
 }

@@ -256,7 +256,7 @@ func (q queue) event(ctx context.Context, t ticket) LineEvent {
 
 // traceLeftBehind reports a key that the clean-up could not delete at once because of err.
 func (q queue) traceLeftBehind(t ticket, err error) {
-	if trace := q.lease().trace; trace != nil && trace.LeftBehind != nil {
+	if trace := q.lease().trace; trace != nil && trace.LeftBehind != nil && q.lease().loss() == nil {
 		e := q.event(context.Background(), t)
 		e.Err = err
 		trace.enqueue(hookCall{hook: func() { trace.LeftBehind(e) }})

@@ -118,7 +118,7 @@ func (a *acquisition) explainSize(err error) error {
 	tooLarge := err == rpctypes.ErrRequestTooLarge || status.Code(err) == codes.ResourceExhausted
 	if a.rule.multi && (err == rpctypes.ErrTooManyOps || tooLarge && names > defaultLimit) {
 		return fmt.Errorf("concurrency: MultiMutex has %d names; the limit is half of etcd's --max-txn-ops, %d by default: %w",
-			names, defaultLimit, err)
+			names, defaultLimit, joinErrors(rpctypes.ErrTooManyOps, err))
 	}
 	return err
 }

@@ -136,8 +136,8 @@ func (m *Mutex) Ctx() context.Context { return m.context() }
 // the release. If the work has succeeded and only the release is late, it wraps [ErrNotReleased].
 //
 // Do returns [ErrHeld] if this handle already holds the lock, or if another Do of the handle has not
-// returned. The Unlock of another handle does not take the lock from Do. If work panics, Do releases
-// the lock before the panic continues. Do panics if work is nil.
+// returned. Another handle's Unlock does not take the lock from Do, unless that handle is from
+// [ResumeMutex]. If work panics, Do releases the lock before the panic continues. Do panics if work is nil.
 func (m *Mutex) Do(ctx context.Context, work func(context.Context) error) error {
 	return m.do(ctx, m.queue, work)
 }

@@ -11,7 +11,8 @@ import "strings"
 // with the same number of parts never block each other.
 //
 // Every byte other than an ASCII letter, a digit and one of "-_.:@" is written as % and two
-// hexadecimal digits. An empty part is written as "%".
+// hexadecimal digits. An empty part is written as "%". To keep the names that other programs
+// use, leave the constant part outside: "/locks/" + Name(id).
 func Name(parts ...string) string {
 	const hex = "0123456789ABCDEF"
 	name := make([]byte, 0, 64)

@@ -64,6 +64,7 @@ func (q queue) removeAfterLoss(ctx context.Context, t ticket) {
 	}
 	bound, cancel := context.WithTimeout(ctx, cleanUpWait)
 	defer cancel()
+	defer context.AfterFunc(l.client.Ctx(), cancel)()
 	remove(bound)
 	if bound.Err() != nil {
 		l.background(remove)

@@ -563,7 +563,7 @@ func TestCloseWaitsForHooks(t *testing.T) {
 	<-begun
 	requireClosed(t, l.session.Done(), "the session does not wait")
 	etcdtest.Eventually(t, func() bool { return !lives(t, l.outside, l.session.Lease()) }, "nor does the revocation")
-	require.True(t, call.Running())
+	etcdtest.RequireBlocked(t, call)
 	close(slow)
 	require.NoError(t, call.Wait(t))
 	require.Len(t, r.of("Ended"), 1)
