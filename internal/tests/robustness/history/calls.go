@@ -112,7 +112,7 @@ func checkOrder(h History) (found []Violation) {
 	}
 	for _, life := range all(h, func(r Record) *Life { return r.Life }) {
 		at := position{life.Name, life.Lease}
-		lost := losses.cap(life.Gone, life.Token, life.Lease) < life.Gone
+		lost := losses.cap(life.Gone, Ticket{life.Name, life.Token}, life.Lease) < life.Gone
 		served := slices.ContainsFunc(holds[at], func(h Hold) bool { return h.Token == life.Token })
 		if life.Deleted == 0 || lost || served || life.Kind+life.Number != "" {
 			continue

@@ -8,9 +8,11 @@ package history
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -59,11 +61,37 @@ type Life struct {
 	Gone    time.Duration `json:"gone,omitempty"`    // when the event of the deletion arrived
 }
 
-// LifeOf returns what the name of a key says. Its first two parts are the name of the lock.
+// Nested separates the name of a lock from the number of a lock below it.
+const Nested = "/sub-"
+
+// Ticket identifies a key. A token alone does not, because the keys of one request share it.
+type Ticket struct {
+	Name  string
+	Token int64
+}
+
+// Queues returns the lives in each queue, the oldest first. The key of a nested lock is also in the
+// queue of the outer lock, where it excludes all kinds. It keeps its own Name there.
+func (h History) Queues() map[string][]Life {
+	queues := map[string][]Life{}
+	for _, life := range all(h, func(r Record) *Life { return r.Life }) {
+		queues[life.Name] = append(queues[life.Name], life)
+		if outer, _, nested := strings.Cut(life.Name, Nested); nested {
+			life.Kind = ""
+			queues[outer] = append(queues[outer], life)
+		}
+	}
+	for _, lives := range queues {
+		slices.SortStableFunc(lives, func(a, b Life) int { return cmp.Compare(a.Token, b.Token) })
+	}
+	return queues
+}
+
+// LifeOf parses a key. Its first two parts are the name of the lock, or three if the lock is [Nested].
 func LifeOf(key string) (life Life) {
-	parts := strings.Split(key, "/")
-	life.Name = strings.Join(parts[:2], "/")
-	parts = parts[2:]
+	parts, n := strings.Split(key, "/"), 2+strings.Count(key, Nested)
+	life.Name = strings.Join(parts[:n], "/")
+	parts = parts[n:]
 	if kind, ok := strings.CutPrefix(parts[0], "~"); ok {
 		life.Kind, parts = kind, parts[1:]
 	}
@@ -96,6 +124,7 @@ type Visit struct {
 // Loss is the deletion of a key, or the revocation of a lease, by another client than the owner. The owner notices it
 // later, so the checks end its hold when the request was sent.
 type Loss struct {
+	Name  string        `json:"name,omitempty"` // of the lock, if Token is set
 	Token int64         `json:"token,omitempty"`
 	Lease int64         `json:"lease,omitempty"`
 	At    time.Duration `json:"at"`

@@ -57,7 +57,7 @@ var cases = []struct {
 {"life":{"name":"a","token":7}}`},
 	{"two at once, since an operator deleted the key", "", `
 {"hold":{"client":1,"package":"here","name":"a","token":5,"start":10,"end":21}}
-{"loss":{"token":5,"at":18}}
+{"loss":{"name":"a","token":5,"at":18}}
 {"hold":{"client":2,"package":"here","name":"a","token":7,"start":20,"end":30}}
 {"life":{"name":"a","token":5,"deleted":8,"gone":19}}
 {"life":{"name":"a","token":7}}`},
@@ -77,7 +77,7 @@ var cases = []struct {
 {"life":{"name":"a","token":5}}`},
 	{"owning after the loss", "claim here", `
 {"hold":{"client":1,"package":"here","name":"a","token":5,"rev":9,"start":20,"end":30}}
-{"loss":{"token":5,"at":15}}
+{"loss":{"name":"a","token":5,"at":15}}
 {"life":{"name":"a","token":5,"deleted":8,"gone":17}}`},
 	{"a key that nobody wants, while its session is answered", "stray here", `
 {"call":{"client":1,"package":"here","op":"Lock","name":"a","lease":7,"call":1,"return":90,"ended":80,"error":"context canceled"}}
@@ -140,6 +140,29 @@ var cases = []struct {
 	{"a guarded write after the loss, nobody following", "write here", `
 {"life":{"name":"a","token":5,"deleted":8,"gone":12}}
 {"write":{"client":1,"package":"here","name":"a","token":5,"rev":9,"at":13}}`},
+
+	{"one batch for different queues", "", `
+{"life":{"name":"a/sub-0","token":5}}
+{"life":{"name":"a/sub-1","token":5}}
+{"life":{"name":"b","token":5}}`},
+	{"one batch with two tickets of a name", "batch here", `
+{"life":{"name":"a/sub-0","number":"1","token":5}}
+{"life":{"name":"a/sub-0","number":"2","token":5}}`},
+	{"one batch with nested names", "batch here", `
+{"life":{"name":"a/sub-0","token":5}}
+{"life":{"name":"a","token":5}}`},
+	{"the loss of another key of the batch is no excuse", "overstay here", `
+{"hold":{"client":1,"package":"here","name":"a","token":5,"start":10,"end":20}}
+{"loss":{"name":"b","token":5,"at":15}}
+{"life":{"name":"a","token":5,"deleted":8,"gone":19}}`},
+	{"a reader behind the reader of a nested lock", "claim here", `
+{"hold":{"client":1,"package":"here","name":"a","kind":"r","token":7,"start":10,"end":20}}
+{"life":{"name":"a/sub-0","kind":"r","token":5}}
+{"life":{"name":"a","kind":"r","token":7}}`},
+	{"a nested lock does not wait for the outer one", "", `
+{"hold":{"client":1,"package":"here","name":"a/sub-0","token":7,"start":10,"end":20}}
+{"life":{"name":"a","token":5}}
+{"life":{"name":"a/sub-0","token":7}}`},
 
 	{"goroutines that pass a token on", "", `
 {"hold":{"client":1,"package":"here","name":"a","token":5,"passed":1,"start":10,"end":20}}
@@ -239,7 +262,7 @@ var cases = []struct {
 {"hold":{"client":1,"package":"here","name":"a","token":7,"lease":3,"start":41,"end":45}}`},
 	{"a waiter whose key an operator deleted", "", `
 {"call":{"client":1,"package":"here","op":"Lock","name":"a","lease":3,"call":10,"return":20}}
-{"loss":{"token":5,"at":14}}
+{"loss":{"name":"a","token":5,"at":14}}
 {"life":{"name":"a","token":5,"lease":3,"created":11,"deleted":6,"gone":15}}
 {"life":{"name":"a","token":7,"lease":3,"created":16}}
 {"hold":{"client":1,"package":"here","name":"a","token":7,"lease":3,"start":21,"end":25}}`},

@@ -32,7 +32,7 @@ func (v Violation) String() string {
 func Check(h History, slack time.Duration) []Violation {
 	checks := []func(History) []Violation{
 		checkOverlaps, checkCrowds, checkTokens, checkRounds, checkVisits, checkClaims, checkOverstays, checkOrder,
-		checkWrites, checkSightings, checkStreams, checkErrors, checkCommits, checkStore,
+		checkWrites, checkSightings, checkStreams, checkErrors, checkCommits, checkStore, checkBatches,
 	}
 	if slack > 0 {
 		checks = append(checks, checkLateness, checkStrays)
@@ -56,26 +56,30 @@ func all[T any](h History, field func(Record) *T) []T {
 	return found
 }
 
-// losses contains the time of the first [Loss] of each token and lease.
-type losses struct{ byToken, byLease map[int64]time.Duration }
+// losses contains the time of the first [Loss] of each ticket and lease.
+type losses struct {
+	byTicket map[Ticket]time.Duration
+	byLease  map[int64]time.Duration
+}
 
 func lossesOf(h History) losses {
-	l := losses{map[int64]time.Duration{}, map[int64]time.Duration{}}
-	note := func(m map[int64]time.Duration, id int64, at time.Duration) {
-		if old, ok := m[id]; id != 0 && (!ok || at < old) {
-			m[id] = at
+	l := losses{map[Ticket]time.Duration{}, map[int64]time.Duration{}}
+	latestFirst := all(h, func(r Record) *Loss { return r.Loss })
+	slices.SortFunc(latestFirst, func(a, b Loss) int { return cmp.Compare(b.At, a.At) })
+	for _, loss := range latestFirst {
+		if loss.Token != 0 {
+			l.byTicket[Ticket{loss.Name, loss.Token}] = loss.At
 		}
-	}
-	for _, loss := range all(h, func(r Record) *Loss { return r.Loss }) {
-		note(l.byToken, loss.Token, loss.At)
-		note(l.byLease, loss.Lease, loss.At)
+		if loss.Lease != 0 {
+			l.byLease[loss.Lease] = loss.At
+		}
 	}
 	return l
 }
 
 // cap returns the end of an ownership by a key and a lease, which is no later than the loss of either.
-func (l losses) cap(end time.Duration, token, lease int64) time.Duration {
-	if at, ok := l.byToken[token]; ok {
+func (l losses) cap(end time.Duration, t Ticket, lease int64) time.Duration {
+	if at, ok := l.byTicket[t]; ok {
 		end = min(end, at)
 	}
 	if at, ok := l.byLease[lease]; ok {
@@ -92,7 +96,7 @@ func (h History) Holds() map[string][]Hold {
 		if hold.Deadline > 0 {
 			hold.End = min(hold.End, hold.Deadline)
 		}
-		hold.End = losses.cap(hold.End, hold.Token, hold.Lease)
+		hold.End = losses.cap(hold.End, Ticket{hold.Name, hold.Token}, hold.Lease)
 		if hold.End >= hold.Start {
 			names[hold.Name] = append(names[hold.Name], hold)
 		}
@@ -209,21 +213,30 @@ type queue struct {
 
 func queues(h History) map[string]*queue {
 	names := map[string]*queue{}
-	for _, life := range all(h, func(r Record) *Life { return r.Life }) {
-		l := names[life.Name]
-		if l == nil {
-			l = &queue{byToken: map[int64]int{}}
-			names[life.Name] = l
+	for name, lives := range h.Queues() {
+		l := &queue{lives, map[int64]int{}}
+		for i, life := range lives {
+			if life.Name == name {
+				l.byToken[life.Token] = i
+			}
 		}
-		l.lives = append(l.lives, life)
-	}
-	for _, l := range names {
-		slices.SortFunc(l.lives, func(a, b Life) int { return cmp.Compare(a.Token, b.Token) })
-		for i, life := range l.lives {
-			l.byToken[life.Token] = i
-		}
+		names[name] = l
 	}
 	return names
+}
+
+// checkBatches finds two tickets of one queue that were created by one request. Neither waits for the
+// other. That is harmless only if both belong to locks nested in the queue.
+func checkBatches(h History) (found []Violation) {
+	byName(h.Queues(), func(name string, lives []Life) {
+		for i, b := range lives[1:] {
+			if a := lives[i]; a.Token == b.Token && (a.Name == name || b.Name == name) {
+				found = append(found, Violation{"batch", Here, b.Created, fmt.Sprintf(
+					"keys of %q and %q are in one queue, and both have token %d", a.Name, b.Name, a.Token)})
+			}
+		}
+	})
+	return found
 }
 
 // all returns the lives, the oldest first.

@@ -65,6 +65,7 @@ var Worlds = []World{
 	{Name: "crowd", Weight: 1, Work: crowding, Shape: (*Plan).crowd},
 	{Name: "streams", Weight: 1, Work: either("lock", "context", "election"), Shape: (*Plan).killStreams},
 	{Name: "requests", Weight: 1, Work: workload.Group("request"), Shape: (*Plan).serve},
+	{Name: "overload", Weight: 1, Work: everything, Shape: (*Plan).strain},
 	{Name: "coinciding", Weight: 2, Work: either("lock", "kinds", "context", "election"), Shape: (*Plan).coincide},
 }
 
@@ -138,6 +139,7 @@ func NewPlan(seed uint64, o Options) Plan {
 	p.Trips = some(rnd, trips, 0.4)
 	p.Margins = rnd.IntN(3) == 0 && !o.upstream()
 	p.ForeignLease = rnd.IntN(8) == 0
+	p.Nested = pick(rnd, []int{0, 0, 2})
 	p.Late = virtual.Longest + 2*time.Second
 	switch {
 	case world.Shape != nil:
@@ -220,7 +222,7 @@ func hasty(name string) bool {
 // fail, are cleaned up after, and are made again, while other handles of the session wait or own.
 func (p *Plan) hurry(rnd *rand.Rand, kinds workFunc) {
 	p.Hasty, p.Kinds = true, kinds(hasty)
-	p.Locks, p.Workers = 1, 1
+	p.Locks, p.Nested, p.Workers = 1, 0, 1
 	p.TTLs = []int{1 + rnd.IntN(4)}
 	p.Think = between(rnd, 50*time.Millisecond, 500*time.Millisecond)
 	p.Trips = tripsIf(func(t tripKind) bool { return t.max >= 10 })
@@ -262,7 +264,7 @@ func crowding(name string) bool {
 // crowd makes a world in which many wait for one lock, in a queue that is longer than what a waiter looks at. In some of
 // them all want permits, and some hold them for long.
 func (p *Plan) crowd(rnd *rand.Rand, kinds workFunc) {
-	p.Locks, p.Workers = 1, 4+rnd.IntN(2)
+	p.Locks, p.Nested, p.Workers = 1, 0, 4+rnd.IntN(2)
 	if permits := kinds(func(name string) bool { return name == "kinds/permit" }); rnd.IntN(3) == 0 && len(permits) > 0 {
 		p.Kinds = permits
 		p.Workers, p.LongHolds = 6, 4+rnd.IntN(8) // many are served while one holds
@@ -352,8 +354,8 @@ func (p Plan) String() string {
 	if p.ForeignLease {
 		parts = append(parts, "clients with a Lease of the program's")
 	}
-	return fmt.Sprintf("seed %d, world %q of %v, TTL %v, %d workers per client, %d locks, %d elections; %s",
-		p.Seed, p.World, p.Length.Round(time.Second), p.TTLs, p.Workers, p.Locks, p.Elections, strings.Join(parts, "; "))
+	return fmt.Sprintf("seed %d, world %q of %v, TTL %v, %d workers per client, %d locks with %d nested, %d elections; %s",
+		p.Seed, p.World, p.Length.Round(time.Second), p.TTLs, p.Workers, p.Locks, p.Nested, p.Elections, strings.Join(parts, "; "))
 }
 
 func namesOf[T any](all []T, name func(T) string) (names []string) {

@@ -18,6 +18,7 @@ type trace struct {
 	sent     map[callOf]time.Duration // transactions that have not arrived
 	renewals map[second]int           // calls for renewals
 	arrived  *atomic.Pointer[arrival] // the newest one
+	requests *atomic.Int64            // that were sent, without streams
 }
 
 // callOf is a call of a client.
@@ -36,7 +37,10 @@ type second struct {
 type arrival struct{ at, delay time.Duration }
 
 func newTrace() trace {
-	return trace{sent: map[callOf]time.Duration{}, renewals: map[second]int{}, arrived: &atomic.Pointer[arrival]{}}
+	return trace{
+		sent: map[callOf]time.Duration{}, renewals: map[second]int{},
+		arrived: &atomic.Pointer[arrival]{}, requests: &atomic.Int64{},
+	}
 }
 
 func (t *trace) add(e virtual.Event) {
@@ -44,6 +48,9 @@ func (t *trace) add(e virtual.Event) {
 		t.events = append(t.events[:0], t.events[kept:]...)
 	}
 	t.events = append(t.events, e)
+	if e.What == virtual.Sent && e.Kind != virtual.KeepAlive && e.Kind != "Watch" {
+		t.requests.Add(1)
+	}
 	call := callOf{e.Client, e.Call}
 	switch {
 	case e.Kind == virtual.KeepAlive && e.What == virtual.Sent:

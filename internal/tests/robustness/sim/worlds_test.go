@@ -92,7 +92,7 @@ func TestPlans(t *testing.T) {
 			for _, name := range p.Faults {
 				seen[name] = true
 			}
-			if len(p.Faults)+len(p.Outages) == 0 && !p.Mild {
+			if len(p.Faults)+len(p.Outages) == 0 && !p.Mild && p.World != "overload" {
 				clear++
 				for _, a := range p.Actions {
 					require.False(t, a.Disturbs, a.Name)

@@ -72,7 +72,7 @@ func (r *Run) deleteKey(_ context.Context, rnd *rand.Rand) string {
 // take deletes a key and reports whether it existed. It records a [history.Loss], because the owner notices that later. It
 // repeats the call until a member answers, because no session deletes a key that the operator has put.
 func (r *Run) take(key string, token int64) bool {
-	r.rec.Add(history.Record{Loss: &history.Loss{Token: token, At: r.Now()}})
+	r.rec.Add(history.Record{Loss: &history.Loss{Name: history.LifeOf(key).Name, Token: token, At: r.Now()}})
 	ctx, cancel := operatorContext()
 	defer cancel()
 	for {
@@ -90,7 +90,7 @@ func (r *Run) deleteQueue(_ context.Context, rnd *rand.Rand) string {
 	var ops []clientv3.Op
 	for _, k := range r.audit.queued() {
 		if k.Name == name && len(ops) < 100 && (len(ops) == 0 || rnd.IntN(2) == 0) {
-			r.rec.Add(history.Record{Loss: &history.Loss{Token: k.Token, At: r.Now()}})
+			r.rec.Add(history.Record{Loss: &history.Loss{Name: k.Name, Token: k.Token, At: r.Now()}})
 			ops = append(ops, clientv3.OpTxn(
 				[]clientv3.Cmp{created(k.key, k.Token)}, []clientv3.Op{clientv3.OpDelete(k.key)}, nil))
 		}

@@ -21,17 +21,17 @@ type auditor struct {
 	rec   *history.Recorder
 	delay func() time.Duration // see Host.Delay
 
-	mu     sync.Mutex               // guards the fields below
-	rev    int64                    // of the last change that was recorded
-	lives  map[string]*history.Life // by key
-	gone   map[int64]time.Duration  // by token, when its key was deleted
-	delays map[int64]time.Duration  // by token, how long the request was under way that created its key
+	mu     sync.Mutex                       // guards the fields below
+	rev    int64                            // of the last change that was recorded
+	lives  map[string]*history.Life         // by key
+	gone   map[history.Ticket]time.Duration // when the key was deleted
+	delays map[int64]time.Duration          // by token, how long the request was under way that created its key
 	err    error
 }
 
 func newAuditor(rec *history.Recorder, delay func() time.Duration) *auditor {
 	return &auditor{
-		rec: rec, delay: delay, lives: map[string]*history.Life{}, gone: map[int64]time.Duration{},
+		rec: rec, delay: delay, lives: map[string]*history.Life{}, gone: map[history.Ticket]time.Duration{},
 		delays: map[int64]time.Duration{},
 	}
 }
@@ -67,12 +67,17 @@ func (a *auditor) seen() int64 {
 	return a.rev
 }
 
-// goneAt returns when the key of a token was deleted.
-func (a *auditor) goneAt(token int64) (time.Duration, bool) {
+// goneAt returns when the first key of an ownership was deleted.
+func (a *auditor) goneAt(o ownership) (time.Duration, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	at, ok := a.gone[token]
-	return at, ok
+	first := forever
+	for _, name := range o.names() {
+		if at, ok := a.gone[history.Ticket{Name: name, Token: o.Token}]; ok {
+			first = min(first, at)
+		}
+	}
+	return first, first != forever
 }
 
 // delayOf returns how long the request was under way that created the key of a token.
@@ -117,7 +122,7 @@ func (r *Run) Leads(client int) bool {
 func (r *Run) queue(name string) string {
 	var parts []string
 	for _, k := range r.audit.queued() {
-		if k.Name == name {
+		if k.Name == name || strings.HasPrefix(k.Name, name+history.Nested) {
 			parts = append(parts, fmt.Sprintf("token %d of lease %x since %v", k.Token, k.Lease, k.Created))
 		}
 	}
@@ -168,7 +173,7 @@ func (a *auditor) changeQueue(key string, now time.Duration, ev *mvccpb.Event) {
 	switch {
 	case ev.Type == mvccpb.Event_DELETE && life != nil:
 		life.Deleted, life.Gone = ev.Kv.ModRevision, now
-		a.gone[life.Token] = now
+		a.gone[history.Ticket{Name: life.Name, Token: life.Token}] = now
 		a.rec.Add(history.Record{Life: life})
 		delete(a.lives, key)
 	case ev.Type == mvccpb.Event_PUT && ev.Kv.CreateRevision == ev.Kv.ModRevision:

@@ -10,8 +10,8 @@
 // Virtual time stands still while a goroutine runs, so the limits need no allowance for a busy machine. In real time the
 // allowance is [Plan.Slack], and promises for times without faults are only checked at the end.
 //
-// Package [history] checks overlap, crowd, token, claim, round, visit, order, overstay, lateness, write, sighting, observer,
-// stray, error, wait, serializability, lost, doubled and dirty. This package checks the others:
+// Package [history] checks overlap, crowd, token, claim, batch, round, visit, order, overstay, lateness, write, sighting,
+// observer, stray, error, wait, serializability, lost, doubled and dirty. This package checks the others:
 //
 //	session   a session was lost although no fault had hindered its renewals, or while only one of its two
 //	          connections was silent, or after a short refusal

@@ -252,7 +252,7 @@ func (r *Run) leftovers(ctx context.Context) string {
 }
 
 // ours matches the functions of the package under test, and of its internal packages, in a stack.
-var ours = regexp.MustCompile(`(?m)^example\.com/etcd/concurrency(/internal/(keepalive|retry|txn|watch))?\.`)
+var ours = regexp.MustCompile(`(?m)^example\.com/etcd/concurrency(/internal/(batch|keepalive|rawclient|retry|txn|watch))?\.`)
 
 // goroutines counts those of the package.
 func goroutines() (n int) {

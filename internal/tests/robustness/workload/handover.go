@@ -58,17 +58,9 @@ type queueHistory struct {
 
 func queueHistories(h history.History) map[string]*queueHistory {
 	queues := map[string]*queueHistory{}
-	for _, r := range h {
-		if r.Life == nil {
-			continue
-		}
-		if queues[r.Life.Name] == nil {
-			queues[r.Life.Name] = &queueHistory{}
-		}
-		queues[r.Life.Name].lives = append(queues[r.Life.Name].lives, *r.Life)
-	}
-	for _, q := range queues {
-		slices.SortFunc(q.lives, func(a, b history.Life) int { return cmp.Compare(a.Token, b.Token) })
+	for name, lives := range h.Queues() {
+		q := &queueHistory{lives: lives}
+		queues[name] = q
 		freed := time.Duration(0)
 		for _, life := range q.lives {
 			q.freed = append(q.freed, freed)

@@ -38,6 +38,8 @@ type ownership struct {
 	also     []string         // further names that are held by the same token
 }
 
+func (o ownership) names() []string { return append([]string{o.Name}, o.also...) }
+
 // owning returns an ownership. The worker relies on it until the end of its context or, in half of the cases and with
 // upstream's package, until the end of the session.
 func (w *worker) owning(s *session, name string, token int64, guard clientv3.Cmp, by handle) ownership {
@@ -130,7 +132,7 @@ func (w *worker) hold(ctx context.Context, o ownership) (owned context.Context) 
 	w.checkDeadline(o)
 	if closed(o.lost) {
 		w.checkLoss(o)
-	} else if gone, ok := w.audit.goneAt(o.Token); ok && o.ttl > 0 {
+	} else if gone, ok := w.audit.goneAt(o); ok && o.ttl > 0 {
 		w.checkNoticed(o, Span{max(gone, o.Start), o.End})
 	}
 	return nil
@@ -160,7 +162,7 @@ func (w *worker) checkDeadline(o ownership) {
 }
 
 func (w *worker) record(o ownership) {
-	for _, name := range append([]string{o.Name}, o.also...) {
+	for _, name := range o.names() {
 		held := o.Hold
 		held.Name = name
 		w.rec.Add(history.Record{Hold: &held})
@@ -170,7 +172,7 @@ func (w *worker) record(o ownership) {
 // checkLoss checks an ownership whose context or session has ended: whether it was lost, how soon that was noticed, and
 // whether the handle shows it.
 func (w *worker) checkLoss(o ownership) {
-	gone, ok := w.audit.goneAt(o.Token)
+	gone, ok := w.audit.goneAt(o)
 	if ok && o.ttl > 0 {
 		// The key may have been deleted while the answer that granted the lock was under way.
 		known := Span{max(gone, o.Start), o.End}
@@ -242,7 +244,16 @@ func (w *worker) writeGuarded(ctx context.Context, op, name string, guard client
 	})
 }
 
-func (w *worker) anyLock() string { return w.lock(w.rnd.IntN(w.Plan.Locks)) }
+func (w *worker) anyLock() string { return w.drawLock(0.25) }
+
+// drawLock returns the name of a lock, which is nested with the given probability if the plan allows it.
+func (w *worker) drawLock(nested float64) string {
+	name := w.lock(w.rnd.IntN(w.Plan.Locks))
+	if w.Plan.Nested > 0 && w.rnd.Float64() < nested {
+		name += fmt.Sprint(history.Nested, w.rnd.IntN(w.Plan.Nested))
+	}
+	return name
+}
 
 func (w *worker) lockAndUnlock(ctx context.Context) { w.take(ctx, w.session, w.anyLock(), false) }
 func (w *worker) tryAndUnlock(ctx context.Context)  { w.take(ctx, w.session, w.anyLock(), true) }
@@ -329,7 +340,7 @@ func (w *worker) takeShared(ctx context.Context, s *session, name string) {
 	}
 	w.hold(ctx, o)
 	if o.ctx == nil {
-		w.rec.Add(history.Record{Loss: &history.Loss{Token: token, At: w.Now()}})
+		w.rec.Add(history.Record{Loss: &history.Loss{Name: name, Token: token, At: w.Now()}})
 	}
 	_ = w.insist(ctx, call{op: "Unlock", name: name, lease: s.lease}, m.Unlock)
 }

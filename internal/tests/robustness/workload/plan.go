@@ -20,6 +20,7 @@ type Plan struct {
 	Workers    int   // of each node
 	Requests   int   // that a worker answers at a time, if it is a web service
 	Locks      int
+	Nested     int // locks below each of these
 	Elections  int
 	Registers  int
 	Meeting    int           // number of participants of the double barrier

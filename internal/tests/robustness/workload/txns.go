@@ -216,6 +216,8 @@ func (w *worker) guards() (guards []clientv3.Cmp, owner history.Life) {
 			seen[k.Name] = true
 			owner, key = k.Life, k.key
 		}
+		outer, _, _ := strings.Cut(k.Name, history.Nested)
+		seen[outer] = true
 	}
 	if owner.Token == 0 || w.rnd.IntN(4) == 0 {
 		key, owner.Token = queues+"nobody", neverCreated
