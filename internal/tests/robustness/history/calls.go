@@ -35,6 +35,9 @@ const (
 	deadline   = sessionExpired + ": no renewal was answered before the deadline"
 	leaseGone  = sessionExpired + ": the server does not have the lease any more"
 	keyDeleted = sessionExpired + ": the key was deleted"
+
+	// The session was lost after the work, while the release was in flight.
+	notReleased = "concurrency: the work is done, but the release was not confirmed: " + sessionExpired
 )
 
 // legitimate lists the errors that calls may return while their context lives. Other errors are transient, and the package
@@ -43,8 +46,8 @@ var legitimate = map[string][]string{
 	"Lock":      {sessionExpired, leaseNotFound},
 	"TryLock":   {locked, sessionExpired, leaseNotFound},
 	"Campaign":  {sessionExpired, leaseNotFound},
-	"Do":        {sessionExpired, leaseNotFound, deadline, leaseGone, keyDeleted},
-	"Lead":      {sessionExpired, leaseNotFound, deadline, leaseGone, keyDeleted},
+	"Do":        {sessionExpired, leaseNotFound, deadline, leaseGone, keyDeleted, notReleased},
+	"Lead":      {sessionExpired, leaseNotFound, deadline, leaseGone, keyDeleted, notReleased},
 	"Unlock":    {},
 	"Resign":    {},
 	"RunLeader": {},

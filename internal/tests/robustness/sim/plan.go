@@ -65,6 +65,7 @@ var Worlds = []World{
 	{Name: "crowd", Weight: 1, Work: crowding, Shape: (*Plan).crowd},
 	{Name: "streams", Weight: 1, Work: either("lock", "context", "election"), Shape: (*Plan).killStreams},
 	{Name: "requests", Weight: 1, Work: workload.Group("request"), Shape: (*Plan).serve},
+	{Name: "batches", Weight: 3, Work: batching, Shape: (*Plan).batch},
 	{Name: "overload", Weight: 1, Work: everything, Shape: (*Plan).strain},
 	{Name: "coinciding", Weight: 2, Work: either("lock", "kinds", "context", "election"), Shape: (*Plan).coincide},
 }
@@ -140,6 +141,7 @@ func NewPlan(seed uint64, o Options) Plan {
 	p.Margins = rnd.IntN(3) == 0 && !o.upstream()
 	p.ForeignLease = rnd.IntN(8) == 0
 	p.Nested = pick(rnd, []int{0, 0, 2})
+	p.Burst = 6
 	p.Late = virtual.Longest + 2*time.Second
 	switch {
 	case world.Shape != nil:
@@ -308,6 +310,19 @@ func (p *Plan) serve(rnd *rand.Rand, _ workFunc) {
 	p.Trips = tripsIf(func(t tripKind) bool { return t.max <= 1 })
 	p.LongHolds = 500
 	if rnd.IntN(2) == 0 {
+		p.removeFaults()
+	}
+}
+
+func batching(name string) bool { return name == "kinds/burst" }
+
+// batch makes a world in which Locks gets many calls at once, and competes with both kinds of Mutex.
+func (p *Plan) batch(rnd *rand.Rand, kinds workFunc) {
+	p.Kinds = kinds(func(name string) bool { return batching(name) || name == "lock/lock" || name == "kinds/upstream" })
+	p.Clients, p.Workers, p.Burst = 4, 1+rnd.IntN(2), 8+rnd.IntN(32)
+	p.Nested, p.LongHolds = 2+rnd.IntN(8), 40
+	p.Length = min(p.Length, 4*time.Minute)
+	if rnd.IntN(4) == 0 {
 		p.removeFaults()
 	}
 }

@@ -35,6 +35,18 @@ func TestWorld(t *testing.T) {
 	assert.Empty(t, r.Violations)
 }
 
+func TestWorld_Batches(t *testing.T) {
+	r := Play(t, 1, Options{Library: library.Here, World: "batches", Length: time.Minute}, "")
+	assert.NotZero(t, r.Batched)
+	assert.Empty(t, r.Violations)
+}
+
+func TestWorld_Overload(t *testing.T) {
+	r := Play(t, 6, Options{Library: library.Here, World: "overload", Length: 45 * time.Second}, "")
+	assert.NotZero(t, r.Faults["overload the server"])
+	assert.Empty(t, r.Violations)
+}
+
 // The checks find violations of upstream's package, and leave evidence.
 func TestUpstreamViolates(t *testing.T) {
 	total, evidence := workload.NewReport(), t.TempDir()

@@ -27,7 +27,7 @@
 //	request   etcd rejects a request as invalid
 //	handle    a handle claims an ownership that was lost; an acquisition succeeds after the loss of its session; a
 //	          context outlives the release
-//	run       RunLeader runs two functions at once, or returns nil after a loss
+//	run       RunLeader runs two functions at once, or returns nil after a loss; Locks.Do runs its work twice
 //	served    goroutines passed a lock on for longer than they may
 //	idle      a lock was free, and nothing was in the way, but the next waiter did not get it in time
 //	stale     an observer did not report a leader, or that there is none, although nothing was in the way

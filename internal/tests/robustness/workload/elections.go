@@ -19,6 +19,14 @@ func created(key string, rev int64) clientv3.Cmp {
 	return clientv3.Compare(clientv3.CreateRevision(key), "=", rev)
 }
 
+// leaderGuard returns the guard of a leadership. It is empty after a loss, which clears Key but not Rev.
+func leaderGuard(e library.Election) clientv3.Cmp {
+	if key := e.Key(); key != "" {
+		return created(key, e.Rev())
+	}
+	return clientv3.Cmp{}
+}
+
 // with returns a call of Campaign or Proclaim with a new value.
 func (w *worker) with(f func(context.Context, string) error) func(context.Context) error {
 	value := w.value()
@@ -31,7 +39,7 @@ func (w *worker) elect(ctx context.Context, name string, e library.Election) boo
 	if w.call(ctx, call{op: "Campaign", name: name, lease: s.lease, limit: w.patience()}, w.with(e.Campaign)) != nil {
 		return false
 	}
-	o := w.owning(s, name, e.Rev(), created(e.Key(), e.Rev()), e)
+	o := w.owning(s, name, e.Rev(), leaderGuard(e), e)
 	if w.rnd.IntN(3) == 0 {
 		_ = w.call(ctx, call{op: "Proclaim", name: name, lease: s.lease, limit: w.patience()}, w.with(e.Proclaim))
 	}
@@ -50,7 +58,7 @@ func (w *worker) candidates(ctx context.Context) {
 		if sibling.call(ctx, c, sibling.with(e.Campaign)) != nil {
 			return
 		}
-		o := sibling.owning(s, name, e.Rev(), created(e.Key(), e.Rev()), e)
+		o := sibling.owning(s, name, e.Rev(), leaderGuard(e), e)
 		o.handle, o.session = nil, nil // another goroutine may have resigned
 		sibling.hold(ctx, o.within(e.(library.Owned).Ctx(), s.ttl))
 		c.op, c.limit = "Resign", sibling.patience()
@@ -85,7 +93,7 @@ func (w *worker) lead(ctx context.Context) {
 	value := w.value()
 	_ = w.call(ctx, call{op: "Lead", name: name, lease: s.lease, limit: w.patience()}, func(ctx context.Context) error {
 		return e.(library.Leading).Lead(ctx, value, func(ctx context.Context) error {
-			w.hold(ctx, w.owning(s, name, e.Rev(), created(e.Key(), e.Rev()), e).within(ctx, s.ttl))
+			w.hold(ctx, w.owning(s, name, e.Rev(), leaderGuard(e), e).within(ctx, s.ttl))
 			return nil
 		})
 	})
@@ -281,7 +289,7 @@ func (w *worker) holdLeadership(ctx context.Context, e *concurrency.Election, tt
 		guard: e.IsLeader(), deadline: e.Session().Deadline,
 	}
 	switch {
-	case o.Token != 0:
+	case e.Key() != "":
 		w.hold(ctx, o.within(ctx, ttl))
 	case ctx.Err() == nil:
 		w.violate("handle", "the election of RunLeader does not lead, and the context lives")

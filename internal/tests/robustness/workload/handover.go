@@ -102,7 +102,7 @@ func (q *queueHistory) turnOf(hold history.Hold) (at time.Duration, ok bool) {
 }
 
 // waiting lists the operations that wait in one queue.
-var waiting = []string{"Lock", "Campaign", "RLock", "Acquire"}
+var waiting = []string{"Lock", "Campaign", "RLock", "Acquire", granted}
 
 // lateHandovers finds calls that acquired more than noticeTime after they could have.
 func (r *Run) lateHandovers(h history.History) (found []history.Violation) {

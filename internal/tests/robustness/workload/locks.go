@@ -307,8 +307,8 @@ func (w *worker) insist(ctx context.Context, c call, f func(context.Context) err
 	return err
 }
 
-// siblings lets goroutines lock the same name with one session and a handle each, so that they share the lock. With
-// upstream's package, the first Unlock releases it for all of them, and the others don't notice.
+// siblings lets goroutines lock the same name with one session and a handle each, so that they share the lock. The
+// first Unlock releases it for all that have called Lock, but not for a Do. With upstream's package the others don't notice.
 func (w *worker) siblings(ctx context.Context) {
 	s, name := w.session, w.anyLock()
 	n, turns := 2+w.rnd.IntN(2), 1
@@ -325,6 +325,10 @@ func (w *worker) siblings(ctx context.Context) {
 func (w *worker) takeShared(ctx context.Context, s *session, name string) {
 	Pause(ctx, w.think()/4)
 	m := s.NewMutex(name)
+	if w.here() && w.rnd.IntN(4) == 0 {
+		w.doWith(ctx, name, m)
+		return
+	}
 	op, acquire := "Lock", m.Lock
 	if w.rnd.IntN(4) == 0 {
 		op, acquire = "TryLock", m.TryLock
@@ -446,6 +450,9 @@ func (w *worker) doWith(ctx context.Context, name string, m library.Mutex) {
 			guard := m.IsOwner()
 			ended = w.endOf(ctx)
 			owned = w.hold(ctx, w.owning(s, name, tokenOf(guard), guard, m).within(ctx, s.ttl))
+			if errors.Is(context.Cause(ctx), w.lib.ErrLockReleased) {
+				w.violate("handle", "another handle has released %q during Do", name)
+			}
 			returned = w.Now()
 			return nil
 		})

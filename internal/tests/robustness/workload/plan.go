@@ -19,6 +19,7 @@ type Plan struct {
 	TTLs       []int // in seconds; each session takes one of them
 	Workers    int   // of each node
 	Requests   int   // that a worker answers at a time, if it is a web service
+	Burst      int   // the most calls of Locks that a worker starts at once
 	Locks      int
 	Nested     int // locks below each of these
 	Elections  int
@@ -48,6 +49,11 @@ type Plan struct {
 
 // exact reports whether the run happens in virtual time.
 func (p Plan) exact() bool { return p.Slack == 0 }
+
+// deletesKeys reports whether the operator deletes keys or revokes leases.
+func (p Plan) deletesKeys() bool {
+	return slices.ContainsFunc(p.Actions, func(a Action) bool { return a.deletesKeys })
+}
 
 // ShortestTTL returns the shortest TTL of any session.
 func (p Plan) ShortestTTL() time.Duration { return time.Duration(slices.Min(p.TTLs)) * time.Second }
@@ -85,6 +91,7 @@ var Kinds = []Kind{
 	{Name: "kinds/several", Weight: 6, Here: true, Session: true, do: (*worker).several},
 	{Name: "kinds/upstream", Weight: 3, Here: true, do: (*worker).lockUpstream},
 	{Name: "kinds/local", Weight: 6, Here: true, Session: true, do: (*worker).local},
+	{Name: "kinds/burst", Weight: 8, Here: true, do: (*worker).burst},
 	{Name: "request/serve", Weight: 4, Here: true, Session: true, do: (*worker).serve},
 	{Name: "barrier/hold", Weight: 4, Here: true, Session: true, do: (*worker).holdBarrier},
 	{Name: "barrier/wait", Weight: 6, Here: true, do: (*worker).awaitBarrier},

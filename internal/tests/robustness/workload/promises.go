@@ -131,7 +131,7 @@ func (w *worker) checkLossError(c call, r history.Call, err error) {
 			}
 		})
 	}
-	if !slices.ContainsFunc(w.Plan.Actions, func(a Action) bool { return a.deletesKeys }) {
+	if !w.Plan.deletesKeys() {
 		w.violate("loss", "%s of %q returned %q while the session lives, and nobody deletes keys", c.op, c.name, err)
 	}
 }

@@ -22,6 +22,7 @@ type worker struct {
 	kinds   []Kind
 	index   int // among the workers of the node
 	session *session
+	service *service
 	number  int  // of values that it has written
 	failed  bool // a call of the current piece of work has failed
 }
@@ -44,6 +45,7 @@ func (w *worker) work(ctx context.Context) {
 		}
 	}
 	w.closeSession()
+	w.closeService()
 }
 
 // untilLeftoversShow returns a pause that is longer than a session needs to clean up, so that the checks find the keys that

@@ -1,0 +1,260 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/tests/robustness/history"
+)
+
+// responseWait is how long Locks waits for etcd after MaxWait, and for a release.
+const responseWait = time.Second
+
+// service is a Locks with what the checks need to know about it.
+type service struct {
+	*concurrency.Locks
+	ttl time.Duration
+
+	mu     sync.Mutex          // guards the fields below
+	leases []clientv3.LeaseID  // of its sessions, the oldest first
+	inside map[string][]string // by name, the kinds of the holders that have not released yet
+}
+
+func (w *worker) openService() {
+	ttl := pick(w.rnd, w.Plan.TTLs)
+	s := &service{ttl: time.Duration(ttl) * time.Second, inside: map[string][]string{}}
+	opts := []concurrency.SessionOption{
+		concurrency.WithTTL(ttl), concurrency.WithTrace(&concurrency.Trace{Opened: s.opened}),
+	}
+	if w.Plan.Margins && w.rnd.IntN(2) == 0 {
+		opts = append(opts, concurrency.WithSafetyMargin(s.ttl/4))
+	}
+	s.Locks = concurrency.NewLocks(w.client, opts...)
+	w.service = s
+}
+
+func (w *worker) closeService() {
+	if s := w.service; s != nil {
+		w.service = nil
+		_ = w.call(context.Background(), call{op: "Locks.Close", limit: s.ttl}, s.Close)
+	}
+}
+
+func (s *service) opened(e concurrency.SessionEvent) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.leases = append(s.leases, e.Lease)
+}
+
+func (s *service) leasesSoFar() []clientv3.LeaseID {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clip(s.leases)
+}
+
+// burst starts many calls of one Locks at the same instant, so that they are sent in batches. The
+// Locks outlives most bursts and has to replace lost sessions. Now and then it is closed under load.
+func (w *worker) burst(ctx context.Context) {
+	if w.service == nil {
+		w.openService()
+	}
+	s, closing := w.service, w.rnd.IntN(30) == 0
+	var closer sync.WaitGroup
+	if closing {
+		other, delay := &worker{Node: w.Node, service: s}, w.holdTime()
+		w.service = nil
+		closer.Go(func() {
+			Pause(ctx, delay)
+			other.closeService()
+		})
+	}
+	w.concurrently(1+w.rnd.IntN(w.Plan.Burst), func(caller *worker) {
+		caller.useService(ctx, s, caller.drawRequest(), closing)
+	})
+	closer.Wait()
+}
+
+// lockRequest describes one acquisition from a Locks.
+type lockRequest struct {
+	name    string
+	kind    string // see history.Hold
+	most    int
+	began   time.Duration
+	maxWait time.Duration // negative if there is no limit
+	opts    []concurrency.LockOption
+}
+
+func (w *worker) drawRequest() lockRequest {
+	r := lockRequest{name: w.drawLock(0.8), began: w.Now(), maxWait: -1}
+	switch w.rnd.IntN(5) {
+	case 0:
+		r.kind = "r"
+		r.opts = append(r.opts, concurrency.Shared())
+	case 1:
+		r.kind, r.most = "p", permits(r.name)
+		r.opts = append(r.opts, concurrency.Permits(r.most))
+	}
+	if w.rnd.IntN(3) == 0 {
+		r.maxWait = pick(w.rnd, []time.Duration{0, brief, w.Plan.ShortestTTL()})
+		r.opts = append(r.opts, concurrency.MaxWait(r.maxWait))
+	}
+	return r
+}
+
+// useService acquires, holds and releases a lock, with Do or with Acquire.
+func (w *worker) useService(ctx context.Context, s *service, r lockRequest, closing bool) {
+	defer w.recordUse(s, r.name)()
+	c := call{op: "Locks.Do", name: r.name, limit: w.patience()}
+	if !closed(w.calm) && w.rnd.IntN(8) == 0 { // gives up while its batch is queued or in flight
+		c.limit = between(w.rnd, 1, w.LongestRoundTrip(Span{r.began, r.began})+time.Millisecond)
+	}
+	var held *concurrency.Held
+	if w.rnd.IntN(2) == 0 {
+		_ = w.call(ctx, c, func(ctx context.Context) error {
+			err := s.Do(ctx, r.name, func(ctx context.Context, h *concurrency.Held) error {
+				if held != nil {
+					w.violate("run", "Locks.Do of %q ran its work twice", r.name)
+				}
+				held = h
+				w.holdService(ctx, ctx, s, r, h)
+				return nil
+			}, r.opts...)
+			w.checkOutcome(ctx, r, held != nil, closing, err)
+			return err
+		})
+	} else {
+		c.op = "Locks.Acquire"
+		err := w.call(ctx, c, func(ctx context.Context) (err error) {
+			held, err = s.Acquire(ctx, r.name, r.opts...)
+			w.checkOutcome(ctx, r, held != nil, closing, err)
+			return err
+		})
+		if err == nil {
+			w.holdService(ctx, held.Ctx(), s, r, held)
+			_ = w.insist(ctx, call{op: "Held.Release", name: r.name, due: responseWait}, held.Release)
+		}
+	}
+	if held == nil {
+		return
+	}
+	if held.Ctx().Err() == nil {
+		w.violate("handle", "the context of %q from %s outlives the release", r.name, c.op)
+	}
+	if r.kind == "" && w.rnd.IntN(8) == 0 {
+		w.writeGuarded(ctx, guardedWrite, r.name, held.IsOwner(), w.transacts())
+	}
+}
+
+// recordUse records that the name is in use until end is called, for the checks of stray keys. The
+// caller may have a key in any session that the service has in that time.
+func (w *worker) recordUse(s *service, name string) (end func()) {
+	began, first := w.Now(), max(len(s.leasesSoFar())-1, 0)
+	return func() {
+		for _, lease := range s.leasesSoFar()[first:] {
+			w.rec.Add(history.Record{Call: &history.Call{
+				Who: w.who, Op: history.Beside, Name: name, Lease: int64(lease), Call: began, Return: w.Now(),
+			}})
+		}
+	}
+}
+
+// granted is the operation in the record of a successful wait, for the check of hand-overs.
+const granted = "grant by Locks"
+
+// holdService holds a lock for a while, and relies on it until owned is canceled.
+func (w *worker) holdService(ctx, owned context.Context, s *service, r lockRequest, held *concurrency.Held) {
+	defer w.enter(s, r)()
+	parts := strings.Split(held.Key(), "/")
+	lease, err := strconv.ParseInt(parts[max(len(parts)-2, 0)], 16, 64)
+	if err != nil {
+		w.violate("handle", "%q is held with the key %q", r.name, held.Key())
+	}
+	o := ownership{Hold: history.Hold{
+		Who: w.who, Name: r.name, Kind: r.kind, Most: r.most, Token: held.Token(), Lease: lease,
+		Passed: 1, // no other hold may have this token
+	}}
+	if r.kind == "" {
+		o.guard = held.IsOwner()
+	}
+	w.rec.Add(history.Record{Call: &history.Call{
+		Who: w.who, Op: granted, Name: r.name, Lease: lease, Call: r.began, Return: w.Now(),
+	}})
+	if !w.Plan.exact() { // only if necessary, because Locks treats a session that it has handed out differently
+		if current, err := s.Session(owned); err == nil && int64(current.Lease()) == lease {
+			o.deadline = current.Deadline
+		}
+	}
+	w.hold(ctx, o.within(owned, s.ttl))
+	if held.Token() != o.Token {
+		w.violate("handle", "the token of %q changed from %d to %d", r.name, o.Token, held.Token())
+	}
+}
+
+// enter checks that the holders of one Locks exclude each other until leave is called, even if their
+// locks were lost.
+func (w *worker) enter(s *service, r lockRequest) (leave func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	others := s.inside[r.name]
+	conflict := slices.ContainsFunc(others, func(kind string) bool { return kind == "" || kind != r.kind })
+	if conflict || r.most > 0 && len(others) >= r.most {
+		w.violate("overlap", "a goroutine holds %q as kind %q while others of its Locks hold it as %q", r.name, r.kind, others)
+	}
+	s.inside[r.name] = append(others, r.kind)
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		i := slices.Index(s.inside[r.name], r.kind)
+		s.inside[r.name] = slices.Delete(s.inside[r.name], i, i+1)
+	}
+}
+
+// checkOutcome checks that the error of Do or Acquire tells whether the lock was acquired, and gives a
+// true reason. The loss of a session is no reason to fail a waiter.
+func (w *worker) checkOutcome(ctx context.Context, r lockRequest, acquired, closing bool, err error) {
+	during := Span{r.began, w.Now()}
+	wrong := func(why string) {
+		w.violateAt("error", during.To, "Locks returned %q for %q after %v with MaxWait %v, but %s",
+			err, r.name, during.Length(), r.maxWait, why)
+	}
+	switch {
+	case acquired == errors.Is(err, concurrency.ErrNotAcquired):
+		wrong("acquired is " + strconv.FormatBool(acquired))
+	case err == nil, injected(err), errors.Is(err, ctx.Err()), closing && errors.Is(err, concurrency.ErrClosed):
+	case acquired && errors.Is(err, concurrency.ErrLockLost):
+		w.checkLockLost(r, err)
+	case errors.Is(err, concurrency.ErrLocked):
+		if r.maxWait < 0 || during.Length() < r.maxWait {
+			wrong("it had time left")
+		}
+	case errors.Is(err, concurrency.ErrUnavailable):
+		w.ifUndisturbed(during, func(trip, silent time.Duration) {
+			if silent == 0 && handoverTrips*trip < responseWait {
+				wrong("etcd was reachable")
+			}
+		})
+	default:
+		wrong("that is no documented reason")
+	}
+	if !acquired && r.maxWait >= 0 && during.Length() > r.maxWait+responseWait+w.Plan.Slack {
+		wrong("it had to give up earlier")
+	}
+}
+
+// checkLockLost finds a reported loss that neither a fault nor the operator can have caused.
+func (w *worker) checkLockLost(r lockRequest, err error) {
+	during := Span{r.began, w.Now()}
+	w.ifUndisturbed(during, func(trip, _ time.Duration) {
+		if !w.Plan.deletesKeys() && trip <= w.Plan.ShortestTTL()/3 {
+			w.violateAt("loss", during.To, "Locks returned %q without a fault, with round trips of up to %v", err, trip)
+		}
+	})
+}
