@@ -81,7 +81,7 @@ func (c *connection) explain(err error, timeout time.Duration) error {
 	case errors.Is(err, context.DeadlineExceeded) || status.Code(err) == codes.DeadlineExceeded:
 		return fmt.Errorf("no response from etcd at %s within %v: %s",
 			strings.Join(c.spec.Endpoints, ", "), timeout, c.likelyCause())
-	case errors.Is(err, rpctypes.ErrUserEmpty):
+	case errors.Is(err, rpctypes.ErrUserEmpty), errors.Is(err, rpctypes.ErrPermissionDenied) && c.spec.Auth.Username == "":
 		return fmt.Errorf("%w; use -user", err)
 	}
 	return err
