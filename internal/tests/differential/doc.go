@@ -1,0 +1,9 @@
+// Package differential runs random programs with this package and with upstream's, and compares the
+// results of their calls, the keys in etcd and what an observer of the election sees. A difference
+// fails the test unless accepted_test.go gives a reason for it and docs/migration.md describes it.
+//
+// A long run, and one program by its seed:
+//
+//	go test ./internal/tests/differential -v -programs 2000
+//	go test ./internal/tests/differential -v -programs 1 -seed 1234
+package differential
