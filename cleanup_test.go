@@ -23,12 +23,12 @@ func (l *lockTest) delayJoin(err error) *late {
 	return kv
 }
 
-// giveUp ends a Lock while its join is under way.
+// giveUp ends a Lock while its join is in flight.
 func giveUp(tb testing.TB, l *lockTest, kv *late) {
 	tb.Helper()
 	short, cancel := context.WithCancel(context.Background())
 	call := etcdtest.Go(func() error { return l.mutex.Lock(short) })
-	etcdtest.Eventually(tb, kv.sent, "the join is under way")
+	etcdtest.Eventually(tb, kv.sent, "the join is in flight")
 	cancel()
 	require.Equal(tb, context.Canceled, call.Wait(tb))
 }
@@ -95,7 +95,7 @@ func TestCleanup_LateJoinAfterSiblingReleased(t *testing.T) {
 		other := l.handle()
 		require.NoError(t, other.Lock(ctx))
 		looks := l.faults.Count(fault.Get)
-		etcdtest.Eventually(t, func() bool { return l.faults.Count(fault.Get) > looks }, "the clean-up has seen it")
+		etcdtest.Eventually(t, func() bool { return l.faults.Count(fault.Get) > looks }, "the cleanup has seen it")
 		require.NoError(t, other.Unlock(ctx))
 		require.True(t, kv.land(t).Succeeded)
 		l.waitKeys(t, 0)
@@ -112,7 +112,7 @@ func TestCleanup_SparesOtherSessionOnLease(t *testing.T) {
 		resumed := concurrency.NewMutex(session(t, l.client, concurrency.WithLease(l.session.Lease())), l.name)
 		require.NoError(t, resumed.Lock(ctx))
 		looks := l.faults.Count(fault.Get)
-		etcdtest.Eventually(t, func() bool { return l.faults.Count(fault.Get) > looks+1 }, "the clean-up has seen it")
+		etcdtest.Eventually(t, func() bool { return l.faults.Count(fault.Get) > looks+1 }, "the cleanup has seen it")
 		require.True(t, l.owns(t, resumed))
 		require.NoError(t, resumed.Unlock(ctx))
 		require.True(t, kv.land(t).Succeeded)
@@ -141,7 +141,7 @@ func TestCleanup_SparesLaterAcquisition(t *testing.T) {
 		call := l.waiting(t, short, l.mutex, 2)
 		removal := l.faults.Hold(fault.Txn, 1)
 		cancel()
-		requireClosed(t, removal.Reached(), "the clean-up")
+		requireClosed(t, removal.Reached(), "the cleanup")
 		require.Equal(t, context.Canceled, call.Wait(t))
 		begun := watchBegins(l.faults, 1)
 		again := etcdtest.Go(func() error { return l.mutex.Lock(ctx) })
@@ -156,7 +156,7 @@ func TestCleanup_SparesLaterAcquisition(t *testing.T) {
 	})
 }
 
-// An orphaned session looks for a join without an answer for as long as its lease lives, and gets no event
+// An orphaned session looks for a join without a response for as long as its lease lives, and gets no event
 // when that ends.
 func TestCleanup_OrphanStopsReading(t *testing.T) {
 	t.Parallel()
@@ -168,7 +168,7 @@ func TestCleanup_OrphanStopsReading(t *testing.T) {
 		s := session(t, c, concurrency.WithTTL(3))
 		short, cancel := context.WithCancel(t.Context())
 		call := etcdtest.Go(func() error { return concurrency.NewMutex(s, "name").Lock(short) })
-		etcdtest.Eventually(t, kv.sent, "the join is under way")
+		etcdtest.Eventually(t, kv.sent, "the join is in flight")
 		cancel()
 		require.Equal(t, context.Canceled, call.Wait(t))
 		s.Orphan()
@@ -180,7 +180,7 @@ func TestCleanup_OrphanStopsReading(t *testing.T) {
 	})
 }
 
-// A clean-up goes on for as long as the session lives, however long no server answers:
+// A cleanup goes on for as long as the session lives, however long no server answers:
 // nobody else could end the wait of those behind.
 func TestCleanup_LastsAsLongAsSession(t *testing.T) {
 	t.Parallel()
@@ -196,7 +196,7 @@ func TestCleanup_LastsAsLongAsSession(t *testing.T) {
 			cancel()
 			require.Equal(t, context.Canceled, call.Wait(t))
 		},
-		"a join without an answer": func(t *testing.T, l *lockTest) {
+		"a join without a response": func(t *testing.T, l *lockTest) {
 			ctx, cancel := context.WithCancel(t.Context())
 			l.held(t)
 			l.faults.After(fault.Txn, 1, func(error) {
@@ -219,7 +219,7 @@ func TestCleanup_LastsAsLongAsSession(t *testing.T) {
 	}
 }
 
-// A clean-up leaves a release alone: one that finds its ticket gone would take it for lost.
+// A cleanup leaves a release alone: one that finds its ticket gone would take it for lost.
 func TestCleanup_SparesRelease(t *testing.T) {
 	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
@@ -238,7 +238,7 @@ func TestCleanup_SparesRelease(t *testing.T) {
 	})
 }
 
-// A server with auth may refuse what has no caller, such as a clean-up, for good.
+// A server with auth may refuse what has no caller, such as a cleanup, for good.
 func TestCleanup_OrphanStopsDeleting(t *testing.T) {
 	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {

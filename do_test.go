@@ -105,31 +105,31 @@ var doOutcomes = []struct {
 	single error   // nil: several, or none
 	all    []error // of which each is reached by errors.Is
 }{
-	{"the work's own, as it is", func(t *testing.T, l *lockTest, h holder) func(context.Context) error {
+	{"Work", func(t *testing.T, l *lockTest, h holder) func(context.Context) error {
 		return func(context.Context) error { return errWork }
 	}, errWork, nil},
-	{"the loss, as it is", func(t *testing.T, l *lockTest, h holder) func(context.Context) error {
+	{"Loss", func(t *testing.T, l *lockTest, h holder) func(context.Context) error {
 		return func(ctx context.Context) error { loseOwnership(t, l, h, ctx); return nil }
 	}, concurrency.ErrKeyDeleted, nil},
-	{"the loss that the work tells, once", func(t *testing.T, l *lockTest, h holder) func(context.Context) error {
+	{"WorkReturnsCause", func(t *testing.T, l *lockTest, h holder) func(context.Context) error {
 		return func(ctx context.Context) error { loseOwnership(t, l, h, ctx); return context.Cause(ctx) }
 	}, concurrency.ErrKeyDeleted, nil},
-	{"the loss that the work tells in fewer words, once", func(t *testing.T, l *lockTest, h holder) func(context.Context) error {
+	{"WorkReturnsErrSessionExpired", func(t *testing.T, l *lockTest, h holder) func(context.Context) error {
 		return func(ctx context.Context) error { loseOwnership(t, l, h, ctx); return concurrency.ErrSessionExpired }
 	}, concurrency.ErrKeyDeleted, nil},
 	{"the release's, as it is", func(t *testing.T, l *lockTest, h holder) func(context.Context) error {
 		return func(context.Context) error { l.deny(fault.Txn); return nil }
 	}, rpctypes.ErrPermissionDenied, nil},
-	{"the work's and the loss", func(t *testing.T, l *lockTest, h holder) func(context.Context) error {
+	{"Work+Loss", func(t *testing.T, l *lockTest, h holder) func(context.Context) error {
 		return func(ctx context.Context) error { loseOwnership(t, l, h, ctx); return errWork }
 	}, nil, []error{errWork, concurrency.ErrSessionExpired}},
-	{"the context's and the loss", func(t *testing.T, l *lockTest, h holder) func(context.Context) error {
+	{"Canceled+Loss", func(t *testing.T, l *lockTest, h holder) func(context.Context) error {
 		return func(ctx context.Context) error { loseOwnership(t, l, h, ctx); return ctx.Err() }
 	}, nil, []error{context.Canceled, concurrency.ErrSessionExpired}},
-	{"the work's and the release's", func(t *testing.T, l *lockTest, h holder) func(context.Context) error {
+	{"Work+Release", func(t *testing.T, l *lockTest, h holder) func(context.Context) error {
 		return func(ctx context.Context) error { l.deny(fault.Txn); return errWork }
 	}, nil, []error{errWork, rpctypes.ErrPermissionDenied}},
-	{"all three", func(t *testing.T, l *lockTest, h holder) func(context.Context) error {
+	{"Work+Loss+Release", func(t *testing.T, l *lockTest, h holder) func(context.Context) error {
 		return func(ctx context.Context) error { loseOwnership(t, l, h, ctx); l.deny(fault.Txn); return errWork }
 	}, nil, []error{errWork, concurrency.ErrSessionExpired, rpctypes.ErrPermissionDenied}},
 }
@@ -163,7 +163,7 @@ func TestDo_AfterFailedRelease(t *testing.T) {
 	eachLock(t, reentrantKinds, func(t *testing.T, l *lockTest, h holder) {
 		require.Equal(t, rpctypes.ErrPermissionDenied, h.during(t.Context(), func(context.Context) error {
 			l.deny(fault.Txn)
-			l.faults.Hold(fault.Txn, 2) // that of the clean-up
+			l.faults.Hold(fault.Txn, 2) // the cleanup
 			return nil
 		}))
 		l.waitKeys(t, 1)
@@ -271,7 +271,7 @@ func TestDo_Misuse(t *testing.T) {
 			require.NoError(t, h.during(t.Context(), func(context.Context) error { return nil }))
 		})
 	})
-	t.Run("another is under way", func(t *testing.T) {
+	t.Run("another is in flight", func(t *testing.T) {
 		eachLock(t, reentrantKinds, func(t *testing.T, l *lockTest, h holder) {
 			holder := l.held(t)
 			call := etcdtest.Go(func() error {
@@ -340,7 +340,7 @@ func TestDo_UnresponsiveServer(t *testing.T) {
 			})
 		})
 	}
-	t.Run("repeats the release over faults that pass otherwise", func(t *testing.T) {
+	t.Run("retries the release after transient errors", func(t *testing.T) {
 		eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
 			require.NoError(t, h.during(t.Context(), func(ctx context.Context) error {
 				l.faults.Refuse(fault.Txn, 2, codes.Unavailable, "etcdserver: leader changed")
@@ -366,13 +366,13 @@ func TestDo_ReleaseOutlastsTTL(t *testing.T) {
 	})
 }
 
-// A Do whose context has ended leaves its deletion to the clean-up. The call is lost, and the
+// A Do whose context has ended leaves its deletion to the cleanup. The call is lost, and the
 // next Do deletes the ticket by itself: it and all that follow run.
 func TestDo_AfterLostRelease(t *testing.T) {
 	t.Parallel()
 	eachLock(t, upstreamKinds, func(t *testing.T, l *lockTest, h holder) {
 		ctx, cancel := context.WithCancel(t.Context())
-		var deletions [2]*fault.Gate // of the release and of the clean-up: lost for as long as the test runs
+		var deletions [2]*fault.Gate // of the release and of the cleanup: lost for as long as the test runs
 		requireNotReleased(t, context.Canceled, h.during(ctx, func(context.Context) error {
 			for i := range deletions {
 				deletions[i] = l.faults.Hold(fault.Txn, i+1)

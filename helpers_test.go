@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	upstream "go.etcd.io/etcd/client/v3/concurrency"
 	"go.etcd.io/etcd/server/v3/embed"
 
 	"example.com/etcd/concurrency"
@@ -27,7 +26,7 @@ func client(tb testing.TB) *clientv3.Client {
 	return server(tb).Client(tb)
 }
 
-// proxied returns a client whose only endpoint is a proxy before the server.
+// proxied returns a client whose only endpoint is a proxy in front of the server.
 func proxied(tb testing.TB, c *etcdtest.Cluster) (*fault.Proxy, *clientv3.Client) {
 	tb.Helper()
 	p, err := fault.NewProxy(c.Endpoint(0))
@@ -36,7 +35,7 @@ func proxied(tb testing.TB, c *etcdtest.Cluster) (*fault.Proxy, *clientv3.Client
 	return p, etcdtest.Dial(tb, p.Endpoint())
 }
 
-// stalled returns a client of an endpoint that accepts connections and never answers.
+// stalled returns a client of an endpoint that accepts connections and never responds.
 func stalled(tb testing.TB) (*fault.Proxy, *clientv3.Client) {
 	tb.Helper()
 	p, c := proxied(tb, server(tb))
@@ -50,7 +49,7 @@ func restrictedClient(tb testing.TB, c *etcdtest.Cluster, prefix string) *client
 	tb.Helper()
 	ctx, root := context.Background(), c.Client(tb)
 	var err error
-	do := func(_ any, e error) { err = firstOf(err, e) }
+	do := func(_ any, e error) { err = errors.Join(err, e) }
 	do(root.UserAdd(ctx, "root", "secret"))
 	do(root.UserGrantRole(ctx, "root", "root"))
 	do(root.RoleAdd(ctx, "guest"))
@@ -68,15 +67,6 @@ func restrictedClient(tb testing.TB, c *etcdtest.Cluster, prefix string) *client
 	return client
 }
 
-func firstOf(errs ...error) error {
-	for _, err := range errs {
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // authServer returns a server for tests with authentication. An embedded one hashes passwords at the lowest cost.
 func authServer(tb testing.TB) *etcdtest.Cluster {
 	tb.Helper()
@@ -86,7 +76,7 @@ func authServer(tb testing.TB) *etcdtest.Cluster {
 	return etcdtest.New(tb, etcdtest.Config(func(_ int, cfg *embed.Config) { cfg.BcryptCost = 4 }))
 }
 
-// rootOf returns a client of the user root, which guest has created.
+// rootOf returns a client of the user root, which restrictedClient has created.
 func rootOf(tb testing.TB, c *etcdtest.Cluster) *clientv3.Client {
 	tb.Helper()
 	cfg := etcdtest.ClientConfig(c.Endpoints()...)
@@ -190,7 +180,7 @@ func requireClosed(tb testing.TB, done <-chan struct{}, msg string, args ...any)
 	}
 }
 
-// cancelled returns a context that has ended.
+// cancelled returns a context that is already canceled.
 func cancelled() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -256,49 +246,6 @@ func mustNotRun(tb testing.TB) func(context.Context) error {
 // mustNotLead returns a work function that fails the test if it is called.
 func mustNotLead(tb testing.TB) func(context.Context, *concurrency.Election) error {
 	return func(ctx context.Context, _ *concurrency.Election) error { return mustNotRun(tb)(ctx) }
-}
-
-// The benchmarks run the same operation with this package and with upstream's. "go tool benchstat -col /pkg" compares them.
-// The numbers of allocations include those of the embedded server. With ETCD_BINARY they are only those of the client.
-
-// operation returns a function that does one iteration with the client.
-type operation func(b *testing.B, client *clientv3.Client, name string) func(context.Context) error
-
-// compare runs a benchmark with both packages.
-func compare(b *testing.B, ours, theirs operation) {
-	for _, pkg := range []struct {
-		name string
-		make operation
-	}{{"upstream", theirs}, {"ours", ours}} {
-		b.Run("pkg="+pkg.name, func(b *testing.B) {
-			do := pkg.make(b, client(b), prefix(b))
-			require.NoError(b, do(b.Context())) // connects
-			b.ReportAllocs()
-			for b.Loop() {
-				if err := do(b.Context()); err != nil {
-					b.Fatal(err)
-				}
-			}
-		})
-	}
-}
-
-func upstreamSession(b *testing.B, client *clientv3.Client) *upstream.Session {
-	b.Helper()
-	s, err := upstream.NewSession(client)
-	require.NoError(b, err)
-	b.Cleanup(func() { s.Close() })
-	return s
-}
-
-// cycle returns a function that calls take and then give.
-func cycle(take, give func(context.Context) error) func(context.Context) error {
-	return func(ctx context.Context) error {
-		if err := take(ctx); err != nil {
-			return err
-		}
-		return give(ctx)
-	}
 }
 
 // requireExpired requires the error of an expired session. Types that upstream does not have return one that matches

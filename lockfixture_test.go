@@ -154,7 +154,7 @@ func (l *lockTest) waits(tb testing.TB, n int, call func() error) *etcdtest.Call
 }
 
 // givesUp makes a call that joins the queue, and cancels it after the server has created the n-th key, but before the client
-// gets the answer.
+// gets the response.
 func (l *lockTest) givesUp(tb testing.TB, n int, take func(context.Context) error) {
 	tb.Helper()
 	join := l.faults.HoldAnswer(fault.Txn, 1)

@@ -70,7 +70,7 @@ func closeShared() {
 	}
 }
 
-// leftovers returns the keys with a lease that are left on the shared server after ten seconds, in which clean-ups can end.
+// leftovers returns the keys with a lease that are left on the shared server after ten seconds, in which cleanups can end.
 // Their names contain those of the tests.
 func leftovers() (names []string) {
 	if shared.cluster == nil {

@@ -139,7 +139,7 @@ func TestMutex_UndeletableKeyIsNotReused(t *testing.T) {
 	l.faults.Refuse(fault.Txn, 1, codes.PermissionDenied, denied)
 	cleaning := l.faults.Hold(fault.Txn, 2)
 	require.Error(t, l.mutex.Unlock(ctx))
-	requireClosed(t, cleaning.Reached(), "the clean-up")
+	requireClosed(t, cleaning.Reached(), "the cleanup")
 	l.faults.Before(fault.Txn, 1, func() { l.faults.Refuse(fault.Txn, 1, codes.PermissionDenied, denied) })
 	require.ErrorIs(t, l.handle().Lock(ctx), rpctypes.ErrPermissionDenied)
 	require.NoError(t, l.mutex.Unlock(ctx))

@@ -94,7 +94,7 @@ func (s *stmFixture) value(tb testing.TB, k string) string {
 	return string(s.kv(tb, k).GetValue())
 }
 
-// shown returns each key, without the name of the space, and its value as "key=value".
+// shown returns each key, without the name of the fixture, and its value as "key=value".
 func (s *stmFixture) shown(kvs []*mvccpb.KeyValue) (pairs []string) {
 	for _, kv := range kvs {
 		pairs = append(pairs, strings.TrimPrefix(string(kv.Key), s.key(""))+"="+string(kv.Value))

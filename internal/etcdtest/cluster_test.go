@@ -347,7 +347,7 @@ func TestBarriers(t *testing.T) {
 	put(t, client, "q/c")
 	put(t, client, "q/b")
 	put(t, client, "other")
-	require.True(t, waiting.Running(), "two of three")
+	etcdtest.RequireBlocked(t, waiting)
 	_, err = client.Put(t.Context(), "q/a", "", clientv3.WithLease(lease.ID))
 	require.NoError(t, err)
 	put(t, client, "q/c") // changed, and still the oldest
@@ -359,7 +359,7 @@ func TestBarriers(t *testing.T) {
 		etcdtest.WaitLeases(t, client, 0)
 		return nil
 	})
-	require.True(t, gone.Running())
+	etcdtest.RequireBlocked(t, gone)
 	_, err = client.Revoke(t.Context(), lease.ID)
 	require.NoError(t, err)
 	require.NoError(t, gone.Wait(t))

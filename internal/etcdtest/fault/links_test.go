@@ -83,7 +83,7 @@ func TestLinks(t *testing.T) {
 	l.From("b").StallDown()
 	said := etcdtest.Go(func() error { return says(b) })
 	require.NoError(t, says(again))
-	require.True(t, said.Running())
+	etcdtest.RequireBlocked(t, said)
 	l.From("b").Heal()
 	require.NoError(t, said.Wait(t))
 }

@@ -49,7 +49,7 @@ func TestProxyStallDownKeepsTheAnswer(t *testing.T) {
 	proxy.StallDown()
 	stalled := put(t.Context(), client, t.Name())
 	etcdtest.WaitKeys(t, server.Client(t), t.Name(), 1)
-	require.True(t, stalled.Running(), "the server has written, the client doesn't know")
+	etcdtest.RequireBlocked(t, stalled)
 	proxy.Resume()
 	proxy.Resume()
 	require.NoError(t, stalled.Wait(t))
@@ -66,7 +66,7 @@ func TestProxyStallUpKeepsTheRequest(t *testing.T) {
 		cancel()
 		stalled := put(t.Context(), client, key)
 		require.Empty(t, etcdtest.Keys(t, plain, key))
-		require.True(t, stalled.Running())
+		etcdtest.RequireBlocked(t, stalled)
 		proxy.Resume()
 		require.NoError(t, stalled.Wait(t))
 	}

@@ -86,7 +86,7 @@ func (p *party) refuse(code codes.Code) {
 	}
 }
 
-// eachRefusal runs a case of a clean-up with each code.
+// eachRefusal runs a case of a cleanup with each code.
 func eachRefusal(e *env, refused func(code codes.Code) error) error {
 	for _, code := range refusals {
 		if err := refused(code); err != nil {
@@ -170,7 +170,7 @@ func roleComesBack(e *env) error {
 	e.must(err)
 	cancel()
 	<-call.Done()
-	etcdtest.Eventually(e, func() bool { return calls() > before }, "the clean-up is refused")
+	etcdtest.Eventually(e, func() bool { return calls() > before }, "the cleanup is refused")
 	_, err = root.UserGrantRole(e.Context(), "guest", "guest")
 	e.must(err)
 	return e.leaves(p.place(), ample)

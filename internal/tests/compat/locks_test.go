@@ -360,7 +360,7 @@ func lostTry(e *env) error {
 	return p.blocksNobody(m.TryLock(e.Context()), m.Unlock)
 }
 
-// The server has put the key, its answer is under way, and the caller gives up.
+// The server has put the key, its answer is in flight, and the caller gives up.
 func lostJoinGivenUp(e *env) error {
 	p := e.party(partyOptions{})
 	var gates []*fault.Gate
@@ -658,7 +658,7 @@ func accessors(e *env) error {
 	return p.session.Close()
 }
 
-// The server goes while the request is under way. One that is begun without a
+// The server goes while the request is in flight. One that is begun without a
 // connection would wait for the next, in the client.
 func restartWhileJoining(e *env) error {
 	p := e.party(partyOptions{proxy: true})

@@ -329,7 +329,7 @@ func noAnswer(e *env) error {
 		return errors.New("blocked")
 	}
 	if call.Err() == nil {
-		return errors.New("a session without an answer")
+		return errors.New("a session without a response")
 	}
 	return nil
 }
