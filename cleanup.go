@@ -43,7 +43,8 @@ func (q queue) clean(t ticket) <-chan struct{} {
 	ended := l.background(func(ctx context.Context) {
 		settle := sync.OnceFunc(func() { close(cleaned) })
 		defer settle()
-		reported := false
+		trace := q.traceDeletion(t)
+		defer trace.end(false)
 		for n := 0; l.loss() == nil; n++ {
 			err := q.deleteUnwanted(ctx, t)
 			if err == nil {
@@ -52,15 +53,11 @@ func (q queue) clean(t ticket) <-chan struct{} {
 				// An orphaned session is not renewed, so nothing else notices the end of its lease.
 				_ = q.verifyLease(ctx)
 			}
-			over := q.slots().endCleanup(t.key, err)
-			if err != nil && !reported {
-				reported = true
-				q.traceLeftBehind(t, err)
+			if err != nil {
+				trace.failed(err)
 			}
-			if over {
-				if err == nil && reported {
-					q.traceCleanedUp(t)
-				}
+			if q.slots().endCleanup(t.key, err) {
+				trace.end(err == nil)
 				return
 			}
 			if err != nil {

@@ -87,12 +87,6 @@ func (h *Held) release(ctx context.Context) error {
 		r.err = ctx.Err()
 	case <-timeout.C:
 		r.err = ErrNoAnswer
-		h.call.traceLeftBehind(h.hold.ticket, r.err)
-		h.call.lease().background(func(context.Context) {
-			if (<-done).err == nil {
-				h.call.traceCleanedUp(h.hold.ticket)
-			}
-		})
 	}
 	loss = cmp.Or(r.loss, loss)
 	if trace := h.call.trace; loss != nil {
@@ -110,7 +104,9 @@ func (h *Held) remove(ctx context.Context) (loss, err error) {
 	defer c.locks.gates.leave(&c.place)
 	c.locks.gates.advance(&c.place, releasing)
 	c.slots().release(h.hold, true)
+	trace := c.traceDeletion(h.hold.ticket)
 	header, err := c.leave(ctx, h.hold.grant)
+	trace.end(header != nil)
 	if err == ErrSessionExpired && (header != nil || c.lossCause() == ErrLeaseGone) {
 		ctx, cancel := context.WithTimeout(ctx, cleanUpWait)
 		defer cancel()

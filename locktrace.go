@@ -254,18 +254,57 @@ func (q queue) event(ctx context.Context, t ticket) LineEvent {
 	return e
 }
 
-// traceLeftBehind reports a key that the clean-up could not delete at once because of err.
-func (q queue) traceLeftBehind(t ticket, err error) {
-	if trace := q.lease().trace; trace != nil && trace.LeftBehind != nil && q.lease().loss() == nil {
-		e := q.event(context.Background(), t)
-		e.Err = err
-		trace.enqueue(hookCall{hook: func() { trace.LeftBehind(e) }})
+// deletionTrace reports a key whose deletion in the background fails or is slow. A nil
+// deletionTrace reports nothing.
+type deletionTrace struct {
+	lease *lease
+	event LineEvent
+	timer *time.Timer
+
+	mu              sync.Mutex
+	reported, ended bool
+}
+
+// traceDeletion is called when the deletion of t begins. The caller calls end.
+func (q queue) traceDeletion(t ticket) *deletionTrace {
+	l := q.lease()
+	if l.trace == nil || l.trace.LeftBehind == nil && l.trace.CleanedUp == nil {
+		return nil
+	}
+	d := &deletionTrace{lease: l, event: q.event(context.Background(), t)}
+	d.timer = time.AfterFunc(responseWait, func() { d.failed(ErrNoAnswer) })
+	return d
+}
+
+func (d *deletionTrace) failed(err error) {
+	if d == nil {
+		return
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !d.reported && !d.ended {
+		d.reported = true
+		d.report(d.lease.trace.LeftBehind, err)
 	}
 }
 
-func (q queue) traceCleanedUp(t ticket) {
-	if trace := q.lease().trace; trace != nil && trace.CleanedUp != nil {
-		e := q.event(context.Background(), t)
-		trace.enqueue(hookCall{hook: func() { trace.CleanedUp(e) }})
+func (d *deletionTrace) end(deleted bool) {
+	if d == nil {
+		return
+	}
+	d.timer.Stop()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.reported && deleted {
+		d.report(d.lease.trace.CleanedUp, nil)
+	}
+	d.ended = true
+}
+
+func (d *deletionTrace) report(hook func(LineEvent), err error) {
+	if hook != nil && d.lease.loss() == nil {
+		e := d.event
+		e.Err = err
+		d.lease.trace.enqueue(hookCall{hook: func() { hook(e) }})
 	}
 }

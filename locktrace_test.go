@@ -74,3 +74,18 @@ func TestTrace_RevokedLeaseThatTheReleaseFinds(t *testing.T) {
 		require.Equal(t, concurrency.ErrLeaseGone, r.one(t, "Lost").line.Err)
 	})
 }
+
+func TestTrace_SlowCleanup(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		r := &record{}
+		m := concurrency.NewMutex(session(t, l.client, r.option()), l.name)
+		require.NoError(t, m.Lock(t.Context()))
+		l.network.Stall(10 * time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.Equal(t, context.DeadlineExceeded, m.Unlock(ctx))
+		require.Equal(t, concurrency.ErrNoAnswer, r.one(t, "LeftBehind").line.Err)
+		r.one(t, "CleanedUp")
+	})
+}

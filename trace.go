@@ -57,7 +57,7 @@ type Trace struct {
 	// orphaned session counts as lost, with the cause of [Session.Ctx], if it is not released within a TTL.
 	Lost func(LineEvent)
 	// LeftBehind is called when a failed call has left a key in a queue, or may have, and the first
-	// attempt to delete it has failed. The key blocks everybody behind it.
+	// attempt to delete it has failed or taken a second. The key blocks everybody behind it.
 	LeftBehind func(LineEvent)
 	// CleanedUp is called when the key of a LeftBehind is gone. It is not called if the session ends first,
 	// because etcd then deletes the key with the lease.
