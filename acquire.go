@@ -152,7 +152,7 @@ func (q queue) join(ctx context.Context, txn join) (v view, err error) {
 			return v, err
 		}
 		// The key that was found is being deleted by a request in flight. Delete it here, and join again.
-		if _, err := q.remove(ctx, v.mine); err != nil && err != ErrSessionExpired {
+		if _, err := q.remove(ctx, v.mine, q.slots().deletionsOf(v.mine)); err != nil && err != ErrSessionExpired {
 			return v, err
 		}
 	}

@@ -16,6 +16,8 @@ import (
 func TestElection_ResignWithdrawsACampaign(t *testing.T) {
 	t.Parallel()
 	electionKind.run(t, func(t *testing.T, l *lockTest, h holder) {
+		require.NoError(t, h.take(t.Context()))
+		l.delete(t, h.Key()) // the handle still believes that it leads
 		l.heldByOpponent(t)
 		campaign := startBlocked(t, t.Context(), h.take)
 		require.NoError(t, h.giveBack(t.Context()))

@@ -96,7 +96,7 @@ func (q queue) deleteUnwanted(ctx context.Context, t ticket) (err error) {
 	if inherited && !q.slots().isDeleting(t) || !q.slots().markDeletingIfUnwanted(t) {
 		return nil
 	}
-	header, err := q.remove(ctx, t)
+	header, err := q.remove(ctx, t, q.slots().deletionsOf(t))
 	if err != ErrSessionExpired {
 		return err
 	}

@@ -95,12 +95,12 @@ func (e *Election) addCampaign(a *acquisition, cancel context.CancelCauseFunc) (
 	}
 }
 
-// withdraw cancels the campaigns of a handle that does not lead yet, and reports whether there were
-// any. When it returns, each of them has either failed or won.
+// withdraw cancels the campaigns in progress, and reports whether there were any. When it returns,
+// each of them has either failed or won.
 func (e *Election) withdraw() bool {
 	e.mu.Lock()
 	c := e.campaigns
-	if c == nil || e.owns(e.held) {
+	if c == nil {
 		e.mu.Unlock()
 		return false
 	}
@@ -178,7 +178,8 @@ func (e *Election) Resign(ctx context.Context) (err error) {
 		if header, err = e.release(ctx, led, true); header != nil {
 			e.note(led, header)
 		}
-	} else if withdrawn {
+	}
+	if withdrawn && (err == nil || err == ErrSessionExpired) {
 		// The campaign does not wait long for its clean-up.
 		checkContext(ctx)
 		err = e.queue.deleteUnwanted(ctx, ticket{key: e.queue.key()})

@@ -163,3 +163,17 @@ func TestHold_UnwatchedLocalMutexIsNotPassedOn(t *testing.T) {
 		etcdtest.RequireBlocked(t, next)
 	})
 }
+
+// Another handle of the session finds the key that Do is deleting, and is faster to delete it.
+func TestHold_OvertakenReleaseIsNoLoss(t *testing.T) {
+	t.Parallel()
+	mutexKind.run(t, func(t *testing.T, l *lockTest, h holder) {
+		release := l.faults.Hold(fault.Txn, 2)
+		do := startBlocked(t, t.Context(), func(ctx context.Context) error {
+			return h.during(ctx, func(context.Context) error { return nil })
+		})
+		require.NoError(t, l.mutex.Lock(t.Context()))
+		release.Open()
+		require.NoError(t, do.Wait(t))
+	})
+}

@@ -28,15 +28,15 @@ func (q queue) release(ctx context.Context, h *hold, all bool) (header *pb.Respo
 // leave deletes the ticket of g, as [slots.release] has decided. It returns [ErrSessionExpired] if
 // the ownership was lost before, with a header if a server has found the key gone. After any other
 // error the deletion continues in the background, because the ticket blocks everybody behind it.
-func (q queue) leave(ctx context.Context, g *grant) (*pb.ResponseHeader, error) {
+func (q queue) leave(ctx context.Context, g *grant) (header *pb.ResponseHeader, err error) {
 	l := q.lease()
 	l.use()
 	defer l.unuse()
-	remove := q.remove
 	if q.batcher != nil {
-		remove = q.removeBatched
+		header, err = q.removeBatched(ctx, g.ticket)
+	} else {
+		header, err = q.remove(ctx, g.ticket, &g.deletions)
 	}
-	header, err := remove(ctx, g.ticket)
 	failed := err != nil && err != ErrSessionExpired
 	q.slots().released(g, failed)
 	if failed {
@@ -72,19 +72,19 @@ func (q queue) removeAfterLoss(ctx context.Context, t ticket) {
 }
 
 // remove deletes the ticket, and never a later one with the same key. The deletion has to be decided in the slot before.
-// If the ticket was gone already, remove returns [ErrSessionExpired].
-func (q queue) remove(ctx context.Context, t ticket) (*pb.ResponseHeader, error) {
+// deletions counts the requests that may have deleted it. If the ticket is gone and there are none, somebody else has
+// deleted it, and remove returns [ErrSessionExpired].
+func (q queue) remove(ctx context.Context, t ticket, deletions *atomic.Int64) (*pb.ResponseHeader, error) {
 	l := q.lease()
 	present, then, els := q.removal(t)
-	var calls atomic.Int64 // any of them may have deleted the ticket
 	resp, err := request(ctx, l, func(ctx context.Context) (*v3.TxnResponse, error) {
-		calls.Add(1)
+		deletions.Add(1)
 		return l.client.Txn(ctx).If(present...).Then(then...).Else(els...).Commit()
 	})
 	switch {
 	case err != nil:
 		return nil, err
-	case !resp.Succeeded && calls.Load() == 1:
+	case !resp.Succeeded && deletions.Add(-1) == 0:
 		return resp.Header, ErrSessionExpired
 	}
 	return resp.Header, nil

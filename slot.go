@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"example.com/etcd/concurrency/internal/weakmap"
 )
@@ -32,8 +33,9 @@ type slot struct {
 // grant is a ticket that was granted. It is deleted when the last of its holds is released.
 type grant struct {
 	ticket
-	over    context.Context // canceled when the ticket is being deleted, or was found deleted
-	setOver context.CancelFunc
+	over      context.Context // canceled when the ticket is being deleted, or was found deleted
+	setOver   context.CancelFunc
+	deletions atomic.Int64 // requests of any handle that may have deleted the ticket
 
 	// Guarded by the mutex of the slots:
 	holds   []*hold
@@ -246,6 +248,17 @@ func (s *slots) markOrphaned(key string) { s.at(key, func(p *slot) { p.orphaned 
 func (s *slots) isDeleting(t ticket) (deleting bool) {
 	s.at(t.key, func(p *slot) { deleting = p.isDeleting(t) })
 	return deleting
+}
+
+// deletionsOf returns the counter for the requests that delete t, see [queue.remove].
+func (s *slots) deletionsOf(t ticket) *atomic.Int64 {
+	n := new(atomic.Int64)
+	s.at(t.key, func(p *slot) {
+		if p.granted != nil && p.granted.ticket == t {
+			n = &p.granted.deletions
+		}
+	})
+	return n
 }
 
 func (s *slots) newest(key string) (rev int64) {
