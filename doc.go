@@ -26,9 +26,9 @@
 // confirmed renewal was sent, and the server cannot have started its own count earlier.
 //
 // Locks and elections. At most one session owns a [Mutex] or leads an [Election] at a time, first come,
-// first served. Etcd gives create revisions in the order of commits and never twice, so nobody can come in
-// ahead of a key that exists: a session owns once one revision has shown its key and no older one. The
-// contexts of [Mutex.Ctx], [Mutex.Do] and [Held.Ctx] end with the ownership: when the key is deleted, as
+// first served. Create revisions follow the order of commits, so nobody can join ahead of an existing key:
+// a session owns the lock as soon as its key is the oldest. The contexts of [Mutex.Ctx], [Mutex.Do] and
+// [Held.Ctx] end with the ownership: when the key is deleted, as
 // soon as the server reports it, and at the session's deadline otherwise.
 //
 // Transactions. [SerializableSnapshot] and [Serializable] are strictly serializable in what they read,
@@ -73,5 +73,6 @@
 //
 // All methods may be called from any goroutine, except those of an [STM], which belong to the goroutine of
 // its function. The package logs nothing; see [Trace]. Nothing is left running when [Session.Close] has
-// returned, or when a loop over leaders has ended.
+// returned, or when a loop over leaders has ended, except an idle stream that saves the next call a login.
+// Closing the client ends that too.
 package concurrency

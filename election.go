@@ -53,7 +53,7 @@ func ResumeElection(s *Session, pfx string, leaderKey string, leaderRev int64) *
 // Campaign makes the session a candidate with the value val and waits until it leads. A session that leads
 // or waits already keeps its position, and its value becomes val.
 //
-// Campaign returns the same errors as [Mutex.Lock]. If it fails, the session is no candidate any more, unless
+// Campaign returns the same errors as [Mutex.Lock]. If it fails, the session is no longer a candidate, unless
 // it was the leader. If it returns nil, the session led at the revision of [Election.Header].
 //
 // Without other candidates it makes one request. Waiting costs the same as for a lock, and replacing the value

@@ -68,8 +68,8 @@ var (
 	// ErrElectionNoLeader is returned by [Election.Leader] when nobody leads.
 	ErrElectionNoLeader = errors.New("election: no leader")
 
-	// ErrCommitUnknown is wrapped by the error of [NewSTM] when the commit has got no response. It may have been
-	// applied, may still be, or not at all.
+	// ErrCommitUnknown is wrapped by the error of [NewSTM] when the commit got no response. It may or may
+	// not have been applied, and it may still be applied later.
 	ErrCommitUnknown = txn.ErrCommitUnknown
 
 	// ErrGuardFailed is returned by [NewSTM] when a comparison given with [WithGuard] was false at the

@@ -62,6 +62,7 @@ func (q *localQueue) begin(t *turn) (waits bool) {
 		return false
 	}
 	t.enter()
+	t.trace.waitingLocally()
 	t.come = make(chan struct{})
 	q.waiting = append(q.waiting, t)
 	return true

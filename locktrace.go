@@ -99,10 +99,11 @@ func (t *lockTrace) waiting(v view) {
 	t.await(t.enqueue(t.hooks.Waiting, e))
 }
 
-// waitingLocally reports a wait behind other goroutines.
+// waitingLocally reports a wait behind other goroutines. It does not block.
 func (t *lockTrace) waitingLocally() {
-	if t != nil {
-		t.await(t.enqueue(t.hooks.Waiting, t.event))
+	if t != nil && t.hooks.Waiting != nil && !t.muted {
+		e := t.event
+		t.hooks.enqueue(hookCall{hook: func() { t.hooks.Waiting(e) }, required: true})
 	}
 }
 

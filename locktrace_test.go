@@ -34,6 +34,7 @@ func TestTrace_EveryGoroutineOfALocalMutex(t *testing.T) {
 		require.Equal(t, concurrency.ErrLocked, m.TryLock(t.Context()))
 		requests.Wait()
 		require.Len(t, r.of("Requested"), 12)
+		require.Len(t, r.of("Waiting"), 10)
 		require.Len(t, r.of("GaveUp"), 2)
 		require.Equal(t, time.Second, r.of("GaveUp")[0].line.Waited)
 		require.Less(t, len(r.of("Joined")), 10, "the lock was passed on")

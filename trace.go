@@ -22,7 +22,7 @@ import (
 // so a hook must not call Close. It should not lock or unlock on its own session either, because such a call
 // waits for the hook.
 //
-// If a hook panics, the call panics to which the event belongs, and a lock that it has just acquired is
+// If a hook panics, the call that caused the event panics, and a lock that it has just acquired is
 // released. The panic of a hook whose event belongs to no call, such as Lost, ends the program. While hooks
 // are more than 1024 events and a second behind, new acquisitions and other events go unreported, except
 // Lost, Opened and Ended.
@@ -34,7 +34,8 @@ type Trace struct {
 	// is in the queue already.
 	Joined func(LineEvent)
 	// Waiting is called when a session has to wait for the key directly ahead, and again when another
-	// key is directly ahead. For a call of [Locks] that waits for other goroutines, Ahead is empty.
+	// key is directly ahead. It is also called, with an empty Ahead, for a wait behind other goroutines;
+	// like Lost, that event belongs to no call.
 	Waiting func(LineEvent)
 	// Acquired is called when a call has acquired a lock or won an election, also if another goroutine
 	// has passed a [LocalMutex] on. One call of Released or Lost follows.

@@ -41,8 +41,8 @@ func TestFormat(t *testing.T) {
 		call  func(context.Context) error
 	}{
 		{"Locks.Acquire", acquire("Locks.Acquire")},
-		{"Locks with Shared", acquire("Locks with Shared", concurrency.Shared())},
-		{"Locks with Permits", acquire("Locks with Permits", concurrency.Permits(2))},
+		{"Shared", acquire("Shared", concurrency.Shared())},
+		{"Permits", acquire("Permits", concurrency.Permits(2))},
 		{"Mutex.Lock", concurrency.NewMutex(s, "Mutex.Lock").Lock},
 		{"LocalMutex.Lock", concurrency.NewLocalMutex(s, "LocalMutex.Lock").Lock},
 		{"RWMutex.Lock", concurrency.NewRWMutex(s, "RWMutex.Lock").Lock},
