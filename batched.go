@@ -55,7 +55,7 @@ func (q queue) joinBatched(ctx context.Context, txn join) (v view, found *mvccpb
 // the same key too, so it is only for a release, after which nobody wants the key.
 func (q queue) removeBatched(ctx context.Context, t ticket) (*pb.ResponseHeader, error) {
 	r := q.batcher.Do(ctx, q.prefix, []v3.Op{v3.OpDelete(t.key, v3.WithPrevKV())})
-	if r.Err == nil && !r.Uncertain && !t.firstOf(r.Responses[0].GetResponseDeleteRange().GetPrevKvs()) {
+	if r.Err == nil && !t.firstOf(r.Responses[0].GetResponseDeleteRange().GetPrevKvs()) && q.wasLost(ctx, r.Uncertain) {
 		return r.Header, ErrSessionExpired
 	}
 	return r.Header, r.Err

@@ -177,3 +177,14 @@ func TestHold_OvertakenReleaseIsNoLoss(t *testing.T) {
 		require.NoError(t, do.Wait(t))
 	})
 }
+
+func TestHold_RetriedReleaseFindsTheLeaseRevoked(t *testing.T) {
+	t.Parallel()
+	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {
+		require.ErrorIs(t, h.during(t.Context(), func(context.Context) error {
+			revoke(t, l.outside, l.session)
+			l.faults.LoseAnswer(fault.Txn, 1, nil)
+			return nil
+		}), concurrency.ErrSessionExpired)
+	})
+}

@@ -84,10 +84,21 @@ func (q queue) remove(ctx context.Context, t ticket, deletions *atomic.Int64) (*
 	switch {
 	case err != nil:
 		return nil, err
-	case !resp.Succeeded && deletions.Add(-1) == 0:
+	case !resp.Succeeded && q.wasLost(ctx, deletions.Add(-1) > 0):
 		return resp.Header, ErrSessionExpired
 	}
 	return resp.Header, nil
+}
+
+// wasLost reports whether a ticket that a deletion has found gone was lost. If another request of
+// this process may have deleted it, only a lease that is gone too shows that.
+func (q queue) wasLost(ctx context.Context, uncertain bool) bool {
+	if !uncertain {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(ctx, cleanUpWait)
+	defer cancel()
+	return q.verifiedLossCause(ctx) == ErrLeaseGone
 }
 
 // removal returns the transaction that deletes the ticket. It succeeds if the ticket was in all its queues.
