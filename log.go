@@ -15,10 +15,11 @@ import (
 //
 //	locks := concurrency.NewLocks(client, concurrency.WithTrace(concurrency.LogTrace(slog.Default())))
 //
-// Lost locks and sessions are logged as errors, and failed requests as warnings. The outcomes of
-// acquisitions, releases, and opened and closed sessions have the level Info. Everything else, such
-// as renewals and transaction attempts, has the level Debug. Elections are logged like locks. Names
-// and keys that are not valid UTF-8 are escaped.
+// Lost locks and sessions are logged as errors, and failed requests as warnings, including
+// acquisitions that etcd rejects or is unavailable for. Other outcomes of acquisitions, releases, and
+// opened and closed sessions have the level Info. Everything else, such as renewals and transaction
+// attempts, has the level Debug. Elections are logged like locks. Names and keys that are not valid
+// UTF-8 are escaped.
 //
 // The logger receives the context of the call that caused the event, so its handler can add a trace
 // ID. LogTrace panics if logger is nil.
@@ -42,7 +43,7 @@ func LogTrace(logger *slog.Logger) *Trace {
 		Waiting:    lock(slog.LevelDebug, "waiting for lock"),
 		Acquired:   lock(slog.LevelInfo, "lock acquired"),
 		Reacquired: lock(slog.LevelDebug, "lock already held"),
-		GaveUp:     lock(slog.LevelInfo, "lock not acquired"),
+		GaveUp:     func(e LineEvent) { lock(failureLevel(e.Err), "lock not acquired")(e) },
 		Released: func(e LineEvent) {
 			if e.Err != nil {
 				lock(slog.LevelWarn, "lock release not confirmed")(e)
@@ -81,6 +82,17 @@ func LogTrace(logger *slog.Logger) *Trace {
 			logger.LogAttrs(a.Ctx, slog.LevelDebug, "transaction attempted", attrs...)
 		},
 	}
+}
+
+// failureLevel is Info for contention, cancellation and the end of a session, which has its own
+// event. It is Warn for any other failure of an acquisition.
+func failureLevel(err error) slog.Level {
+	is := func(target error) bool { return errors.Is(leaseExpired(err), target) }
+	expected := []error{ErrLocked, ErrClosed, ErrSessionExpired, context.Canceled, context.DeadlineExceeded}
+	if slices.ContainsFunc(expected, is) && !is(ErrUnavailable) {
+		return slog.LevelInfo
+	}
+	return slog.LevelWarn
 }
 
 // lossLevel is Error for a loss, and Info if the program has closed the session or the client.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 func TestLogTrace(t *testing.T) {
@@ -105,4 +106,18 @@ func TestLogTrace(t *testing.T) {
 		require.Equal(t, "level="+c.want, strings.TrimSpace(out.String()))
 	}
 	require.PanicsWithValue(t, "concurrency: LogTrace: nil logger", func() { LogTrace(nil) })
+}
+
+func TestLogTrace_FailedAcquisitions(t *testing.T) {
+	t.Parallel()
+	for level, errs := range map[string][]error{
+		"INFO": {ErrLocked, ErrClosed, ErrSessionExpired, rpctypes.ErrLeaseNotFound, context.Canceled, context.DeadlineExceeded},
+		"WARN": {rpctypes.ErrNoSpace, rpctypes.ErrPermissionDenied, joinErrors(context.DeadlineExceeded, ErrUnavailable)},
+	} {
+		for _, err := range errs {
+			var out bytes.Buffer
+			LogTrace(slog.New(slog.NewTextHandler(&out, nil))).GaveUp(LineEvent{Ctx: t.Context(), Err: err})
+			require.Contains(t, out.String(), "level="+level)
+		}
+	}
 }

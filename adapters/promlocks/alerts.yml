@@ -17,6 +17,18 @@ groups:
         annotations:
           summary: "No replica of {{ $labels.job }} leads {{ $labels.name }}."
 
+      - alert: LockAcquisitionsFailing
+        # Sessions can be healthy meanwhile: an etcd that is out of space still renews leases.
+        expr: |
+          sum by (job, name) (rate(lock_failed_total{reason=~"other|unavailable"}[5m])) > 0
+          unless
+          sum by (job, name) (rate(lock_acquired_total[5m]))
+            >= 10 * sum by (job, name) (rate(lock_failed_total{reason=~"other|unavailable"}[5m]))
+        for: 6m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} cannot acquire {{ $labels.name }}: etcd rejects the requests or is unavailable."
+
       - alert: LockHeldTooLong
         expr: lock_longest_hold_seconds > 300
         labels: {severity: warning}

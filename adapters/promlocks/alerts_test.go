@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 
@@ -55,12 +56,12 @@ func TestAlerts(t *testing.T) {
 		}},
 		"outage": {
 			start:    outage(time.Hour),
-			firing:   []string{"LockSessionDown", "ElectionHasNoLeader"},
+			firing:   []string{"LockSessionDown", "LockAcquisitionsFailing", "ElectionHasNoLeader"},
 			resolved: []string{"LockLost"},
 		},
 		"outage that ends": {
 			start:    outage(5 * time.Minute),
-			resolved: []string{"LockSessionDown", "ElectionHasNoLeader", "LockLost"},
+			resolved: []string{"LockSessionDown", "LockAcquisitionsFailing", "ElectionHasNoLeader", "LockLost"},
 		},
 		"start during an outage": {
 			start: func(f *fleet) {
@@ -69,6 +70,17 @@ func TestAlerts(t *testing.T) {
 				f.after(0, func() { f.lead(r, "leader", time.Hour) })
 			},
 			firing: []string{"LockSessionDown"},
+		},
+		"out of space": {
+			start: func(f *fleet) {
+				f.busyReplica()
+				f.after(time.Minute, func() {
+					_, err := pb.NewMaintenanceClient(f.admin.ActiveConnection()).Alarm(f.ctx,
+						&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE})
+					assert.NoError(f.t, err)
+				})
+			},
+			firing: []string{"LockAcquisitionsFailing"},
 		},
 		"revoked session is replaced": {
 			start: func(f *fleet) {

@@ -97,6 +97,7 @@ func (m *lockMetrics) enter(e concurrency.LineEvent, p phase) string {
 		for _, reason := range failureReasons {
 			m.failed.WithLabelValues(name, reason.label)
 		}
+		m.failed.WithLabelValues(name, otherErrors)
 	}
 	return name
 }
