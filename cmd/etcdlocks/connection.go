@@ -22,6 +22,7 @@ import (
 type connection struct {
 	*clientv3.Client
 	spec          clientv3.ConfigSpec
+	usesTLS       bool
 	certRequested atomic.Bool // a server has asked for a client certificate
 	responded     bool        // a request has succeeded
 	failure       string      // why no server was reached since then
@@ -32,10 +33,10 @@ func connect(ctx context.Context, spec clientv3.ConfigSpec) (*connection, error)
 	if err != nil {
 		return nil, usageError{err}
 	}
-	c := &connection{spec: spec}
+	c := &connection{spec: spec, usesTLS: config.TLS != nil}
 	config.Context, config.Logger = ctx, zap.NewNop()
 	config.DialOptions = append(config.DialOptions, grpc.WithChainUnaryInterceptor(c.noteOutcome))
-	if config.TLS != nil {
+	if c.usesTLS {
 		c.noteCertRequests(config.TLS)
 	}
 	c.Client, err = clientv3.New(*config)
@@ -97,6 +98,8 @@ func (c *connection) likelyCause() string {
 		return c.failure
 	case c.responded:
 		return "it has responded before; check the cluster's health, or raise -command-timeout"
+	case c.usesTLS:
+		return "is the server healthy, and is this its address for clients?"
 	}
-	return "is this the address for clients, and does it need -cacert?"
+	return "is the server healthy, is this its address for clients, and does it need -cacert?"
 }

@@ -27,6 +27,9 @@ func TestConnection_NoResponse(t *testing.T) {
 		require.ErrorContains(t, err, "no response from etcd at "+listener.Addr().String()+" within 100ms")
 		require.Empty(t, out.String())
 	}
+	err = run(t.Context(), &output{}, append(flags, "-insecure-skip-tls-verify", "a"))
+	require.ErrorContains(t, err, "no response from etcd")
+	require.NotContains(t, err.Error(), "-cacert", "TLS is already configured")
 }
 
 func TestConnection_TLS(t *testing.T) {
@@ -59,6 +62,9 @@ func TestConnection_TLS(t *testing.T) {
 
 func TestConnection_Password(t *testing.T) {
 	client, ctx := cluster(t), t.Context()
+	s := openSession(t, client)
+	token := putKeys(t, s, "a/held/LEASE")
+	s.Orphan()
 	for _, step := range []func() error{
 		func() error { _, err := client.UserAdd(ctx, "root", "a:b"); return err },
 		func() error { _, err := client.UserGrantRole(ctx, "root", "root"); return err },
@@ -80,6 +86,10 @@ func TestConnection_Password(t *testing.T) {
 	require.NoError(t, run(ctx, &output{}, []string{"-password", "a:b", "a"}))
 
 	// This role may read nothing but the queue of a.
+	require.Contains(t, mustRun(t, "a/free", "--user", "viewer:secret"), "is free")
+	require.EqualError(t, run(ctx, &output{}, []string{"-evict", token, "a/held", "--user", "viewer:secret"}),
+		"nothing was evicted: etcdserver: permission denied")
+	mustRun(t, "-evict", token, "a/held", "--user", "root:a:b")
 	require.Contains(t, mustRun(t, "a", "--user", "viewer:secret"), "is free")
 	require.ErrorContains(t, run(ctx, &output{}, []string{"b", "--user", "viewer:secret"}), "permission denied")
 }

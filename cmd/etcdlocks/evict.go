@@ -2,10 +2,13 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
 )
 
 // eviction is the result of -evict.
@@ -37,6 +40,10 @@ func (l lock) holderWith(token int64) (holder, error) {
 	name := printable(l.Name)
 	keys := slices.DeleteFunc(slices.Clone(l.Keys), func(k key) bool { return k.Token != token })
 	if i := slices.IndexFunc(keys, func(k key) bool { return k.State == owns }); i >= 0 {
+		if size := keys[i].MinPermits; size > 0 {
+			return holder{}, fmt.Errorf("token %d is only waiting if %s has fewer than %d permits; give its size with -permits",
+				token, name, size)
+		}
 		return keys[i].holder(), nil
 	}
 	switch {
@@ -57,6 +64,9 @@ func (c command) deleteKey(ctx context.Context, name string, h holder) error {
 		If(clientv3.Compare(clientv3.CreateRevision(h.Key), "=", h.Token)).
 		Then(clientv3.OpDelete(h.Key)).
 		Commit()
+	if refused(err) {
+		return fmt.Errorf("nothing was evicted: %w", err)
+	}
 	if err != nil {
 		return fmt.Errorf("the eviction was not confirmed, and is safe to retry: %w", c.etcd.explain(err, c.timeout))
 	}
@@ -66,4 +76,11 @@ func (c command) deleteKey(ctx context.Context, name string, h holder) error {
 	text := fmt.Sprintf("Evicted token %d of session %v from %s. Its process may still be running.\n",
 		h.Token, session{h.Lease, h.Value}, printable(name))
 	return emit(c, eviction{name, resp.Header.Revision, h}, text)
+}
+
+// refused reports whether etcd has rejected a request for a reason that a retry does not change.
+func refused(err error) bool {
+	var etcdErr rpctypes.EtcdError
+	final := []codes.Code{codes.PermissionDenied, codes.Unauthenticated, codes.InvalidArgument}
+	return errors.As(err, &etcdErr) && slices.Contains(final, etcdErr.Code())
 }

@@ -61,3 +61,14 @@ func TestEvict_KeyIsReusedAfterTheRead(t *testing.T) {
 	require.ErrorContains(t, c.deleteKey(t.Context(), "report", read), "nothing was evicted")
 	require.Len(t, etcdtest.Keys(t, client, "report/"), 1)
 }
+
+func TestEvict_PermitThatMayBeWaiting(t *testing.T) {
+	client := cluster(t)
+	s := openSession(t, client)
+	first, second := putKeys(t, s, "pool/~p/LEASE/1"), putKeys(t, s, "pool/~p/LEASE/2")
+	require.ErrorContains(t, run(t.Context(), &output{}, []string{"-evict", second, "pool"}), "with -permits")
+	require.ErrorContains(t, run(t.Context(), &output{}, []string{"-evict", second, "-permits=1", "pool"}), "is waiting")
+	mustRun(t, "-evict", second, "-permits=2", "pool")
+	mustRun(t, "-evict", first, "pool")
+	require.Empty(t, etcdtest.Keys(t, client, "pool/"))
+}

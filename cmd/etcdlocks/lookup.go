@@ -22,7 +22,8 @@ type match struct {
 }
 
 // lookUp reads the lock called arg. Any text is a valid name, so that meaning comes first. But before
-// an operator is told that the lock is free, lookUp checks whether arg is a prefix or a key.
+// an operator is told that the lock is free, lookUp checks whether arg is a prefix, a key, or
+// similar to the name of another lock.
 func (c command) lookUp(ctx context.Context, arg string) (match, error) {
 	queue, err := c.inspect(ctx, arg)
 	literal := match{queue: queue}
@@ -35,7 +36,10 @@ func (c command) lookUp(ctx context.Context, arg string) (match, error) {
 	}
 	m, err := reinterpret(ctx, literal)
 	if errors.Is(err, rpctypes.ErrPermissionDenied) { // the role may cover just this lock
-		return literal, nil
+		m, err = literal, nil
+	}
+	if err == nil && m.note == "" {
+		m.note, err = c.suggest(ctx, arg)
 	}
 	return m, err
 }

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -32,7 +33,7 @@ order. With several names it also finds deadlocks between sessions. Without
   -permits N      the size of the semaphores
 
 Connection, as for etcdctl. Each flag has a variable, such as $ETCDCTL_CACERT.
-  -endpoints HOST:PORT,...  (default 127.0.0.1:2379)
+  -endpoints HOST:PORT,...  (default 127.0.0.1:2379; may be repeated)
   -cacert FILE, -cert FILE, -key FILE
   -insecure-skip-tls-verify, -insecure-transport=false
   -user NAME[:PASSWORD], -password PASSWORD
@@ -76,7 +77,11 @@ func parse(args []string) (o options, err error) {
 	flags.SetOutput(io.Discard)
 	var secure clientv3.SecureConfig
 	var auth clientv3.AuthConfig
-	endpoints := flags.String("endpoints", "127.0.0.1:2379", "")
+	var endpoints string
+	flags.Func("endpoints", "", func(list string) error {
+		endpoints += " " + list
+		return nil
+	})
 	flags.StringVar(&secure.Cacert, "cacert", "", "")
 	flags.StringVar(&secure.Cert, "cert", "", "")
 	flags.StringVar(&secure.Key, "key", "", "")
@@ -89,23 +94,30 @@ func parse(args []string) (o options, err error) {
 	flags.DurationVar(&o.client.KeepAliveTime, "keepalive-time", 10*time.Second, "")
 	flags.DurationVar(&o.client.KeepAliveTimeout, "keepalive-timeout", 5*time.Second, "")
 	envErr := setFromEnv(flags) // only the flags above have variables
+	defaultEndpoints := cmp.Or(endpoints, "127.0.0.1:2379")
+	endpoints = "" // the flags add to each other, but replace the variable
 
-	flags.BoolVar(&o.byPrefix, "prefix", false, "")
+	flags.BoolFunc("prefix", "", o.setPrefix)
 	flags.Func("evict", "", o.setEvictToken)
 	flags.BoolVar(&o.follow, "f", false, "")
 	flags.DurationVar(&o.interval, "interval", time.Second, "")
 	flags.BoolVar(&o.asJSON, "json", false, "")
 	flags.Func("w", "", o.setFormat)
 	flags.Func("write-out", "", o.setFormat)
+	for _, format := range formats { // as in -wjson
+		flags.BoolFunc("w"+format, "", func(string) error { return o.setFormat(format) })
+	}
 	flags.IntVar(&o.permits, "permits", 0, "")
-	o.names, err = parseInterspersed(flags, args, endpoints)
+	names, err := parseInterspersed(flags, args, &endpoints)
 	if err = cmp.Or(err, envErr); err != nil {
 		return o, err
 	}
 
-	o.client.Endpoints = strings.Fields(strings.ReplaceAll(*endpoints, ",", " "))
+	o.names = append(o.names, names...)
+	endpoints = cmp.Or(endpoints, defaultEndpoints)
+	o.client.Endpoints = strings.Fields(strings.ReplaceAll(endpoints, ",", " "))
 	o.client.DialTimeout = cmp.Or(o.client.DialTimeout, o.timeout)
-	if strings.HasPrefix(strings.TrimSpace(*endpoints), "https://") {
+	if strings.HasPrefix(strings.TrimSpace(endpoints), "https://") {
 		secure.InsecureTransport = false
 	}
 	if name, password, found := strings.Cut(auth.Username, ":"); found {
@@ -145,8 +157,19 @@ func (o *options) setEvictToken(text string) (err error) {
 	return nil
 }
 
+// setPrefix accepts both etcdctl's boolean flag and -prefix=PREFIX.
+func (o *options) setPrefix(value string) error {
+	o.byPrefix = value != "false"
+	if o.byPrefix && value != "true" {
+		o.names = append(o.names, value)
+	}
+	return nil
+}
+
+var formats = []string{"json", "simple", "table"}
+
 func (o *options) setFormat(format string) error {
-	if format != "json" && format != "simple" && format != "table" {
+	if !slices.Contains(formats, format) {
 		return errors.New("want json, simple or table")
 	}
 	o.asJSON = format == "json"

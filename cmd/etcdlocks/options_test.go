@@ -41,7 +41,9 @@ func TestOptions_Invalid(t *testing.T) {
 }
 
 func TestOptions_AsForEtcdctl(t *testing.T) {
+	t.Setenv("ETCDCTL_ENDPOINTS", "replaced:3")
 	for _, args := range [][]string{
+		{"--endpoints", "one:1", "a", "--endpoints", "two:2", "--user=root:secret", "-wjson", "b"},
 		{"-endpoints", "one:1,two:2", "-user", "root:secret", "-json", "a", "b"},
 		{"a", "--endpoints= one:1, two:2 ", "b", "--user=root", "--password", "secret", "-w", "json"},
 		{"--endpoints", "one:1,", "two:2", "a", "b", "--user=root:secret", "--write-out=json"},
@@ -57,4 +59,13 @@ func TestOptions_AsForEtcdctl(t *testing.T) {
 	o, err := parse([]string{"--", "-f", "-json"})
 	require.NoError(t, err)
 	require.Equal(t, []string{"-f", "-json"}, o.names)
+}
+
+func TestOptions_Prefix(t *testing.T) {
+	for _, args := range [][]string{{"-prefix=o/"}, {"-prefix", "o/"}, {"o/", "--prefix=true"}} {
+		o, err := parse(args)
+		require.NoError(t, err, args)
+		require.True(t, o.byPrefix, args)
+		require.Equal(t, []string{"o/"}, o.names, args)
+	}
 }
