@@ -21,7 +21,7 @@ const lastRunKey = "cron/last"
 func main() { service.Main(run) }
 
 func run(ctx context.Context, env service.Env) error {
-	c := cron{time.Minute, func(ctx context.Context, due time.Time) error {
+	c := cron{time.Minute, env.STMOptions, func(ctx context.Context, due time.Time) error {
 		slog.InfoContext(ctx, "running the job", "due", due)
 		return nil
 	}}
@@ -39,8 +39,9 @@ func run(ctx context.Context, env service.Env) error {
 }
 
 type cron struct {
-	interval time.Duration
-	job      func(ctx context.Context, due time.Time) error
+	interval   time.Duration
+	stmOptions []concurrency.STMOption
+	job        func(ctx context.Context, due time.Time) error
 }
 
 // lead runs the job whenever it is due. The time of the last run is kept in etcd, so a new leader
@@ -48,14 +49,14 @@ type cron struct {
 func (c cron) lead(ctx context.Context, leader *concurrency.Election) error {
 	for {
 		var due time.Time
-		err := transact(ctx, leader, func(stm concurrency.STM) { due = c.next(lastRun(stm)) })
+		err := c.transact(ctx, leader, func(stm concurrency.STM) { due = c.next(lastRun(stm)) })
 		if err != nil {
 			return err
 		}
 		if err := service.Sleep(ctx, time.Until(due)); err != nil {
 			return err
 		}
-		err = transact(ctx, leader, func(stm concurrency.STM) {
+		err = c.transact(ctx, leader, func(stm concurrency.STM) {
 			if !lastRun(stm).After(due) { // a delayed commit must not turn the time back
 				stm.Put(lastRunKey, due.Format(time.RFC3339))
 			}
@@ -85,12 +86,14 @@ func lastRun(stm concurrency.STM) time.Time {
 
 // transact retries a transaction until it commits or the leadership ends. apply must be idempotent,
 // because a transaction that fails with ErrCommitUnknown may have committed.
-func transact(ctx context.Context, leader *concurrency.Election, apply func(concurrency.STM)) error {
+func (c cron) transact(ctx context.Context, leader *concurrency.Election, apply func(concurrency.STM)) error {
+	opts := []concurrency.STMOption{concurrency.WithGuard(leader.IsLeader()), concurrency.WithAbortContext(ctx)}
+	opts = append(opts, c.stmOptions...)
 	for {
 		_, err := concurrency.NewSTM(leader.Session().Client(), func(stm concurrency.STM) error {
 			apply(stm)
 			return nil
-		}, concurrency.WithGuard(leader.IsLeader()), concurrency.WithAbortContext(ctx))
+		}, opts...)
 		if err == nil || errors.Is(err, concurrency.ErrGuardFailed) {
 			return err // after ErrGuardFailed, RunLeader campaigns again
 		}

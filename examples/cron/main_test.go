@@ -28,7 +28,7 @@ func TestCron_RunsOnceEveryMinute(t *testing.T) {
 			client, network := etcd.Client()
 			networks = append(networks, network)
 			go func() {
-				c := cron{time.Minute, func(_ context.Context, due time.Time) error {
+				c := cron{time.Minute, nil, func(_ context.Context, due time.Time) error {
 					runs <- run{i, due}
 					return nil
 				}}
@@ -74,7 +74,13 @@ func TestCron_SurvivesAnUnknownCommit(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		var runs []time.Time
-		c := cron{time.Minute, func(_ context.Context, due time.Time) error {
+		unknown := 0
+		trace := concurrency.WithSTMTrace(&concurrency.Trace{Attempt: func(a concurrency.Attempt) {
+			if errors.Is(a.Err, concurrency.ErrCommitUnknown) {
+				unknown++
+			}
+		}})
+		c := cron{time.Minute, []concurrency.STMOption{trace}, func(_ context.Context, due time.Time) error {
 			if runs = append(runs, due); len(runs) == 10 {
 				cancel()
 				return nil
@@ -84,6 +90,7 @@ func TestCron_SurvivesAnUnknownCommit(t *testing.T) {
 			return nil
 		}}
 		require.Equal(t, context.Canceled, concurrency.RunLeader(ctx, client, "leader", "", c.lead))
+		require.Positive(t, unknown)
 		for i, due := range runs {
 			require.Equal(t, time.Duration(i)*time.Minute, due.Sub(runs[0]))
 		}

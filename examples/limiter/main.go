@@ -30,7 +30,7 @@ func main() {
 func run(ctx context.Context, env service.Env, backend string) error {
 	locks := concurrency.NewLocks(env.Client, env.Options...)
 	defer service.Close(locks)
-	l := limiter{client: env.Client, locks: locks, name: "backend", inFlight: 10, perSecond: 100}
+	l := limiter{client: env.Client, locks: locks, stmOptions: env.STMOptions, name: "backend", inFlight: 10, perSecond: 100}
 	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: backend})
 	return service.Serve(ctx, env.Listener, l.limit(proxy), locks.Health)
 }
@@ -38,6 +38,7 @@ func run(ctx context.Context, env service.Env, backend string) error {
 type limiter struct {
 	client              *clientv3.Client
 	locks               *concurrency.Locks
+	stmOptions          []concurrency.STMOption
 	name                string
 	inFlight, perSecond int
 }
@@ -68,6 +69,7 @@ func (l limiter) count(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 	key := concurrency.Name("limits", l.name)
+	opts := append([]concurrency.STMOption{concurrency.WithAbortContext(ctx)}, l.stmOptions...)
 	_, err := concurrency.NewSTM(l.client, func(stm concurrency.STM) error {
 		var second int64
 		var requests int
@@ -80,6 +82,6 @@ func (l limiter) count(ctx context.Context) error {
 		}
 		stm.Put(key, fmt.Sprint(second, requests+1))
 		return nil
-	}, concurrency.WithAbortContext(ctx))
+	}, opts...)
 	return err
 }

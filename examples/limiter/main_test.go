@@ -23,7 +23,7 @@ func newLimiter(t *testing.T, etcd *concurrencytest.Server, inFlight int) (limit
 	client, network := etcd.Client()
 	locks := concurrency.NewLocks(client, concurrency.WithTTL(10))
 	t.Cleanup(func() { service.Close(locks) })
-	return limiter{client, locks, "backend", inFlight, 20}, network
+	return limiter{client, locks, nil, "backend", inFlight, 20}, network
 }
 
 func TestLimiter_ReplicasShareTheLimit(t *testing.T) {
@@ -98,14 +98,16 @@ func TestLimiter_ShutdownFinishesRequests(t *testing.T) {
 		etcdtest.Settle()
 	}))
 	defer backend.Close()
-	running := etcdtest.Go(func() error {
-		return run(ctx, service.Env{Client: client, Listener: listener}, backend.Listener.Addr().String())
-	})
+	var traced atomic.Bool
+	trace := concurrency.WithSTMTrace(&concurrency.Trace{Attempt: func(concurrency.Attempt) { traced.Store(true) }})
+	env := service.Env{Client: client, Listener: listener, STMOptions: []concurrency.STMOption{trace}}
+	running := etcdtest.Go(func() error { return run(ctx, env, backend.Listener.Addr().String()) })
 
 	resp, err := http.Get("http://" + listener.Addr().String())
 	require.NoError(t, err)
 	defer resp.Body.Close()
 	require.Equal(t, http.StatusOK, resp.StatusCode)
 	require.NoError(t, running.Wait(t))
+	require.True(t, traced.Load(), "the transaction is traced")
 	etcdtest.WaitLeases(t, client, 0)
 }

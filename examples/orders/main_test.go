@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/examples/internal/service"
+	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
 type replica struct {
@@ -106,4 +108,16 @@ func TestShop_Survives100LostSessions(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, leases.Leases, len(replicas))
 	})
+}
+
+func TestShop_OpensItsSessionBeforeTheFirstProbe(t *testing.T) {
+	client := etcdtest.New(t).Client(t)
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	ctx, shutDown := context.WithCancel(t.Context())
+	defer shutDown()
+	running := etcdtest.Go(func() error { return run(ctx, service.Env{Client: client, Listener: listener}) })
+	etcdtest.WaitLeases(t, client, 1)
+	shutDown()
+	require.NoError(t, running.Wait(t))
 }

@@ -69,7 +69,9 @@ func (p pool) work(ctx context.Context) {
 func (p pool) sweep(ctx context.Context) (done int) {
 	resp, err := p.client.Get(ctx, jobPrefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
-		slog.WarnContext(ctx, "cannot list jobs", "err", err)
+		if ctx.Err() == nil {
+			slog.WarnContext(ctx, "cannot list jobs", "err", err)
+		}
 		return 0
 	}
 	for _, kv := range resp.Kvs {

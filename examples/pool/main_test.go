@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -93,5 +95,18 @@ func TestPool_ShutdownCancelsTheJob(t *testing.T) {
 		resp, err := client.Get(t.Context(), "jobs/long")
 		require.NoError(t, err)
 		require.Len(t, resp.Kvs, 1, "the job is left for another replica")
+	})
+}
+
+func TestPool_ShutdownLogsNoWarning(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		client, _ := etcd.Client()
+		var logged strings.Builder
+		defer log.SetOutput(log.Writer())
+		log.SetOutput(&logged)
+		ctx, shutDown := context.WithCancel(t.Context())
+		shutDown()
+		pool{client: client}.sweep(ctx)
+		require.Empty(t, logged.String())
 	})
 }

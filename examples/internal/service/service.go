@@ -28,10 +28,11 @@ const shutdownTimeout = 10 * time.Second
 
 // Env is what a service needs to run.
 type Env struct {
-	Client   *clientv3.Client
-	Listener net.Listener
-	Identity string                      // host name and process ID
-	Options  []concurrency.SessionOption // TTL, identity, logs and metrics
+	Client     *clientv3.Client
+	Listener   net.Listener
+	Identity   string                      // host name and process ID
+	Options    []concurrency.SessionOption // TTL, identity, logs and metrics
+	STMOptions []concurrency.STMOption     // logs and metrics
 }
 
 // Main parses the flags and calls run with a context that is canceled by SIGINT or SIGTERM. It exits
@@ -70,12 +71,20 @@ func start(endpoints []string, listen string, run func(context.Context, Env) err
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	err = run(ctx, Env{client, listener, identity, []concurrency.SessionOption{
-		concurrency.WithTTL(10),
-		concurrency.WithIdentity(identity),
-		concurrency.WithTrace(concurrency.LogTrace(slog.Default())),
-		concurrency.WithTrace(promlocks.Trace(prometheus.DefaultRegisterer, withoutID)),
-	}})
+	logs := concurrency.LogTrace(slog.Default())
+	metrics := promlocks.Trace(prometheus.DefaultRegisterer, withoutID)
+	err = run(ctx, Env{
+		Client:   client,
+		Listener: listener,
+		Identity: identity,
+		Options: []concurrency.SessionOption{
+			concurrency.WithTTL(10),
+			concurrency.WithIdentity(identity),
+			concurrency.WithTrace(logs),
+			concurrency.WithTrace(metrics),
+		},
+		STMOptions: []concurrency.STMOption{concurrency.WithSTMTrace(logs), concurrency.WithSTMTrace(metrics)},
+	})
 	if ctx.Err() != nil && errors.Is(err, context.Canceled) {
 		return nil
 	}
@@ -91,6 +100,7 @@ func withoutID(name string) string {
 // Serve serves handler, /metrics and /ready until ctx is done. It then waits for the requests in
 // flight, so the caller can close what they use.
 func Serve(ctx context.Context, listener net.Listener, handler http.Handler, health func() error) error {
+	_ = health() // Locks opens its session on first use, which should not be the first probe
 	mux := http.NewServeMux()
 	mux.Handle("/", handler)
 	mux.Handle("/metrics", promhttp.Handler())
