@@ -82,6 +82,14 @@ func (w *worker) burst(ctx context.Context) {
 	closer.Wait()
 }
 
+// bursts keeps a Locks busy, however long the node's workers wait for other things.
+func (w *worker) bursts(ctx context.Context) {
+	for Pause(ctx, w.think()) && !closed(w.resting) {
+		w.burst(ctx)
+	}
+	w.closeService()
+}
+
 // lockRequest describes one acquisition from a Locks.
 type lockRequest struct {
 	name    string
