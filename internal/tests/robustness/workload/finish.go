@@ -212,22 +212,37 @@ func (r *Run) everybodyStops() {
 // nothingIsLeft checks that sessions that have ended leave nothing behind, even while their clients live: no key in a
 // queue, no lease, and no goroutine of the package.
 func (r *Run) nothingIsLeft() {
-	ctx, cancel := context.WithTimeout(context.Background(), r.settling())
+	began, limit := r.Now(), r.settling()
+	r.awaitNone(began, limit, r.leftovers)
+	if r.Operator.Username != "" {
+		limit += time.Minute // for which a client with a password keeps its renewal stream, to save logins
+	}
+	r.awaitNone(began, limit, func(context.Context) string {
+		if n := goroutines(); n > 0 {
+			return fmt.Sprint(n, " goroutines of the package")
+		}
+		return ""
+	})
+}
+
+// awaitNone reports what leftovers still describes when the limit has passed.
+func (r *Run) awaitNone(since, limit time.Duration, leftovers func(context.Context) string) {
+	ctx, cancel := context.WithTimeout(context.Background(), since+limit-r.Now())
 	defer cancel()
 	for {
-		left := r.leftovers(ctx)
+		left := leftovers(ctx)
 		if left == "" {
 			return
 		}
 		if !Pause(ctx, time.Second) {
 			r.stacks = stacks()
-			r.Violate("leftover", "%v after the end of all sessions there are still %s", r.settling(), left)
+			r.Violate("leftover", "%v after the end of all sessions there are still %s", limit, left)
 			return
 		}
 	}
 }
 
-// leftovers describes what is left; "" is nothing.
+// leftovers describes the keys and leases that are left; "" is nothing.
 func (r *Run) leftovers(ctx context.Context) string {
 	var parts []string
 	add := func(n int, what string) {
@@ -247,7 +262,6 @@ func (r *Run) leftovers(ctx context.Context) string {
 		return err.Error()
 	}
 	add(len(leases.Leases), "leases")
-	add(goroutines(), "goroutines of the package")
 	return strings.Join(parts, ", ")
 }
 

@@ -135,7 +135,7 @@ var Background = []Resident{
 	{Name: "election/leaders", Here: true, Few: true, do: (*worker).leaders},
 	{Name: "barrier/meet", Here: true, do: (*worker).meet},
 	{Name: "context/run leader", Here: true, Few: true, Leads: true, do: (*worker).runLeader},
-	{Name: "request/bursts", Here: true, do: (*worker).bursts},
+	{Name: "request/bursts", Here: true, Few: true, do: (*worker).bursts},
 	{Name: "range/sleep", Here: true, Few: true, do: (*worker).sleep},
 }
 
