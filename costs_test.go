@@ -69,7 +69,7 @@ var lockCosts = []operationCost{
 	{"LongDo", kindsNamed("MultiMutex"), traffic{requests: 2, watches: 2, events: 2, streams: 1, logins: 1}, doFor(200 * time.Millisecond)},
 	{"Wait+Unlock", kindsExcept("Reader", "LocksShared", "MultiMutex"), traffic{requests: 2, watches: 1, events: 2, streams: 1, logins: 1}, waitForOneHolder},
 	{"Wait+Unlock", kindsNamed("Reader", "LocksShared", "MultiMutex"), traffic{requests: 3, watches: 1, events: 1, streams: 1, logins: 1}, waitForOneHolder},
-	{"Wait+Cancel", allKinds, traffic{requests: 2, watches: 1, events: 1, streams: 1, logins: 1}, waitAndGiveUp},
+	{"Wait+Cancel", allKinds, traffic{requests: 2, watches: 1, events: 2, streams: 1, logins: 1}, waitAndGiveUp},
 }
 
 func doFor(d time.Duration) func(*testing.T, *lockTest, holder) {

@@ -192,10 +192,16 @@ func TestCtx_FailedRead(t *testing.T) {
 	t.Parallel()
 	eachLock(t, upstreamKinds, func(t *testing.T, l *lockTest, h holder) {
 		require.NoError(t, h.take(t.Context()))
+		l.faults.Reset()
+		l.faults.BrokenWatch(1, rpctypes.ErrCompacted) // so that the key has to be read
 		l.faults.Refuse(fault.Get, 2, codes.Unavailable, "away")
+		l.faults.Refuse(fault.Txn, 2, codes.Unavailable, "away")
 		ctx := h.Ctx()
-		l.watched(t, 1)
+		etcdtest.Eventually(t, func() bool { return l.faults.KV() > 2 }, "the read is retried")
+		etcdtest.Settle()
 		require.NoError(t, ctx.Err())
+		l.delete(t, h.Key())
+		require.Equal(t, concurrency.ErrKeyDeleted, cause(t, ctx))
 	})
 }
 

@@ -31,8 +31,8 @@ type pool struct {
 
 // The pools are bounded, because a machine that runs many clusters has none that is in time.
 var (
-	single = newPool(12, func(tb testing.TB) *etcdtest.Cluster { return started(tb) })
-	triple = newPool(8, func(tb testing.TB) *etcdtest.Cluster { return started(tb, etcdtest.Members(3)) })
+	single = newPool(4, func(tb testing.TB) *etcdtest.Cluster { return started(tb) })
+	triple = newPool(5, func(tb testing.TB) *etcdtest.Cluster { return started(tb, etcdtest.Members(3)) })
 	secret = newPool(4, func(tb testing.TB) *etcdtest.Cluster {
 		c := started(tb, etcdtest.Config(func(_ int, cfg *embed.Config) {
 			cfg.AuthTokenTTL, cfg.BcryptCost = tokenTTL, 4 // the least

@@ -21,15 +21,14 @@ var electionRows = []row{
 	}},
 	{"E2", "a failed Campaign withdraws its candidacy, whatever failed", []part{
 		{name: "lost answer", run: lostJoin, form: candidacy, pairs: true, upstream: "the key stays"},
-		{name: "compaction", run: compactedCampaign, on: ownRealServer, paths: remotePaths, form: candidacy, upstream: "the key stays"},
+		{name: "compaction", run: compactedCampaign, on: ownServer, paths: remotePaths, form: candidacy, upstream: "the key stays"},
 		{name: "unreachable", run: unreachable, paths: remotePaths, form: candidacy, pairs: true, upstream: "blocked"},
 	}},
-	{"E3", "L1, L5, L6, L7, L12 and L15 hold for Campaign", []part{
+	{"E3", "L1, L5, L6, L12 and L15 hold for Campaign", []part{
 		{name: "L1", run: revokedWaiter, form: candidacy, pairs: true, upstream: "still waiting"},
 		{name: "L5", run: unreachable, paths: remotePaths, form: candidacy, pairs: true, upstream: "blocked"},
-		{name: "L6", run: compactedWait, on: ownRealServer, paths: remotePaths, form: candidacy, pairs: true, upstream: "compacted"},
+		{name: "L6", run: compactedWait, on: ownServer, paths: remotePaths, form: candidacy, pairs: true, upstream: "compacted"},
 		{name: "L6, before a watch", run: compactedBeforeWatch, on: ownServer, form: candidacy, pairs: true, upstream: "compacted"},
-		{name: "L7", run: quorumLost, on: threeMembers, form: candidacy, pairs: true, upstream: "still waiting"},
 		{name: "L12", run: headerAfterWait, form: candidacy, pairs: true, upstream: "older than the release"},
 		{name: "L15", run: refusedJoin, form: candidacy, pairs: true, upstream: "ended by"},
 	}},
@@ -46,7 +45,7 @@ var electionRows = []row{
 		{name: "stored prefix", run: resumeByPrefix, form: candidacy},
 	}},
 	{"E7", "Observe reports leaders only, survives faults, and skips stale values", []part{
-		{name: "compaction", run: observeCompaction, on: ownRealServer, paths: remotePaths, form: candidacy, upstream: "closed"},
+		{name: "compaction", run: observeCompaction, on: ownServer, paths: remotePaths, form: candidacy, upstream: "closed"},
 		{name: "compaction before a watch", run: observeBeforeWatch, on: ownServer, form: candidacy, upstream: "closed"},
 		{name: "slow reader", run: observeSlowly, form: candidacy, upstream: "values were kept"},
 		{name: "leaders", run: observeLeaders, form: candidacy},
@@ -82,10 +81,7 @@ func compactedCampaign(e *env) error {
 	e.must(holder.acquire(e.Context()))
 	call := waiter.queue(e.Context(), 2)
 	watches, gets := waiter.faults.Count(fault.Watch), waiter.faults.Count(fault.Get)
-	waiter.proxy.Refuse()
-	waiter.proxy.Cut()
-	e.compact()
-	waiter.proxy.Accept()
+	waiter.whileDisconnected(e.compact)
 	etcdtest.Eventually(e, func() bool {
 		return !call.Running() || waiter.noticed(watches, gets)
 	}, "the waiter watches or looks again")
@@ -224,11 +220,11 @@ func observeCompaction(e *env) error {
 		return fmt.Errorf("observed %s", got)
 	}
 	etcdtest.Eventually(e, func() bool { return watcher.faults.Count(fault.Watch) > 0 }, "it watches")
-	watcher.proxy.Refuse()
-	watcher.proxy.Cut()
-	e.must(el.Proclaim(e.Context(), "b"))
-	e.compact()
-	watcher.proxy.Accept()
+	etcdtest.Settle()
+	watcher.whileDisconnected(func() {
+		e.must(el.Proclaim(e.Context(), "b"))
+		e.compact()
+	})
 	if got := next(ch, ample); got != "b" {
 		return fmt.Errorf("observed %s", got)
 	}

@@ -96,7 +96,7 @@ func newEnv(t *testing.T, lib library.Library, v variant, p *part) *env {
 	case authServer:
 		e.auth = true
 		e.cluster = secret.borrow(t)
-	case ownServer, ownRealServer:
+	case ownServer:
 		e.cluster = single.borrow(t)
 	case threeMembers:
 		e.cluster = triple.borrow(t)
@@ -166,6 +166,16 @@ func (e *env) stallable() (c *clientv3.Client, stall func(time.Duration)) {
 		timer := time.AfterFunc(d, p.Resume)
 		e.Cleanup(func() { timer.Stop() })
 	}
+}
+
+// restart restarts the only server.
+func (e *env) restart() {
+	if e.bubble == nil {
+		e.must(e.cluster.Restart(0))
+		return
+	}
+	e.bubble.Server().Stop()
+	e.must(e.bubble.Server().Start())
 }
 
 // inNamespace puts the client into the namespace of the run, if it has one.

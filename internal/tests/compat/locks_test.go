@@ -44,12 +44,12 @@ var lockRows = []row{
 		{run: unreachable, paths: remotePaths, pairs: true, upstream: "blocked"},
 	}},
 	{"L6", "a wait survives a compaction", []part{
-		{name: "cut", run: compactedWait, on: ownRealServer, paths: remotePaths, pairs: true, upstream: "compacted"},
+		{name: "cut", run: compactedWait, on: ownServer, paths: remotePaths, pairs: true, upstream: "compacted"},
 		{name: "before a watch", run: compactedBeforeWatch, on: ownServer, pairs: true, upstream: "compacted"},
 	}},
 	{"L7", "a wait without a quorum ends with the session, or continues when the quorum returns", []part{
-		{name: "ends", run: quorumLost, on: threeMembers, pairs: true, upstream: "still waiting"},
-		{name: "goes on", run: quorumReturns, on: threeMembers, form: eitherForm, pairs: true},
+		{name: "ends", run: quorumLost, on: threeMembers, form: eitherForm, upstream: "still waiting"},
+		{name: "goes on", run: quorumReturns, on: threeMembers, form: eitherForm},
 	}},
 	{"L9", "Unlock and Resign delete only the ticket that this handle took", []part{
 		{name: "lost", run: releaseTwice, upstream: "the later one"},
@@ -75,10 +75,10 @@ var lockRows = []row{
 		{run: accessors, on: realServer, isolate: upstreamOnly, upstream: dataRace},
 	}},
 	{"L15", "transient faults are retried, a permanent one returns at once", []part{
-		{name: "joining", run: restartWhileJoining, on: ownRealServer, paths: remotePaths, form: eitherForm, pairs: true, upstream: "ended by"},
-		{name: "waiting", run: restartWhileWaiting, on: ownRealServer, paths: remotePaths, form: eitherForm, pairs: true},
-		{name: "leader stops, joining", run: leaderStopsJoining, on: threeMembers, paths: remotePaths, form: eitherForm, pairs: true, upstream: "ended by"},
-		{name: "leader stops, waiting", run: leaderStopsWaiting, on: threeMembers, paths: remotePaths, form: eitherForm, pairs: true},
+		{name: "joining", run: restartWhileJoining, on: virtualServer, paths: remotePaths, form: eitherForm, pairs: true, upstream: "ended by"},
+		{name: "waiting", run: restartWhileWaiting, on: ownServer, paths: remotePaths, form: eitherForm, pairs: true},
+		{name: "leader stops, joining", run: leaderStopsJoining, on: threeMembers, paths: remotePaths, form: eitherForm, upstream: "ended by"},
+		{name: "leader stops, waiting", run: leaderStopsWaiting, on: threeMembers, paths: remotePaths, form: eitherForm},
 		{name: "refused", run: refusedJoin, pairs: true, upstream: "ended by"},
 		{name: "permanent", run: permanent, on: authServer, paths: remotePaths, form: eitherForm, pairs: true},
 	}},
@@ -400,21 +400,17 @@ func compactedWait(e *env) error {
 	e.must(holder.acquire(e.Context()))
 	call := waiter.queue(e.Context(), 2)
 	watches, gets := waiter.faults.Count(fault.Watch), waiter.faults.Count(fault.Get)
-	waiter.proxy.Refuse()
-	waiter.proxy.Cut()
-	e.compact()
-	waiter.proxy.Accept()
+	waiter.whileDisconnected(e.compact)
 	etcdtest.Eventually(e, func() bool {
 		return !call.Running() || waiter.noticed(watches, gets)
 	}, "the waiter watches or looks again")
 	if returned(call, dwell) {
 		return fmt.Errorf("the wait ended: %w", call.Err())
 	}
-	waiter.proxy.Refuse()
-	waiter.proxy.Cut()
-	e.must(holder.release(e.Context()))
-	e.compact()
-	waiter.proxy.Accept()
+	waiter.whileDisconnected(func() {
+		e.must(holder.release(e.Context()))
+		e.compact()
+	})
 	if err := ends(call, ample, nil); err != nil {
 		return fmt.Errorf("after the release: %w", err)
 	}
@@ -662,15 +658,14 @@ func accessors(e *env) error {
 // connection would wait for the next, in the client.
 func restartWhileJoining(e *env) error {
 	p := e.party(partyOptions{proxy: true})
-	p.proxy.StallUp()
+	p.network.Stall(time.Second)
 	call := p.start(e.Context())
 	etcdtest.Eventually(e, func() bool { return p.faults.Count(fault.Txn) >= len(p.handles) }, "it joins")
 	if returned(call, dwell) {
 		return fmt.Errorf("ended by %w", call.Err())
 	}
-	p.proxy.Cut()
-	p.proxy.Resume()
-	e.must(e.cluster.Restart(0))
+	p.network.Cut()
+	e.restart()
 	if err := ends(call, ample, nil); err != nil {
 		return fmt.Errorf("ended by the restart: %w", err)
 	}
@@ -681,7 +676,7 @@ func restartWhileWaiting(e *env) error {
 	holder, waiter := e.party(partyOptions{}), e.party(partyOptions{})
 	e.must(holder.acquire(e.Context()))
 	call := waiter.queue(e.Context(), 2)
-	e.must(e.cluster.Restart(0))
+	e.restart()
 	etcdtest.Eventually(e, func() bool { return holder.release(e.Context()) == nil }, "the holder releases")
 	return ends(call, ample, nil)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strconv"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -73,6 +74,19 @@ func (e *env) party(o partyOptions) *party {
 		p.handles = append(p.handles, p.handle())
 	}
 	return p
+}
+
+// whileDisconnected breaks the party's connection, and lets it reconnect after f has returned.
+func (p *party) whileDisconnected(f func()) {
+	if p.network != nil {
+		p.network.Stall(time.Second)
+		p.network.Cut()
+	} else {
+		p.proxy.Refuse()
+		p.proxy.Cut()
+		defer p.proxy.Accept()
+	}
+	f()
 }
 
 // handle returns a new handle of the session.

@@ -17,7 +17,6 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/goleak"
 	"google.golang.org/grpc/codes"
 
@@ -68,9 +67,9 @@ var sessionRows = []row{
 		{name: "many", run: manySessions, on: virtualServer, paths: remotePaths},
 	}},
 	{"S10", "refused renewals are retried at most four times a second", []part{
-		{name: "Unavailable", run: refusing(codes.Unavailable), on: customServer, paths: directPath},
-		{name: "Internal", run: refusing(codes.Internal), on: customServer, paths: directPath},
-		{name: "ResourceExhausted", run: refusing(codes.ResourceExhausted), on: customServer, paths: directPath},
+		{name: "Unavailable", run: refusing(codes.Unavailable), on: virtualServer, paths: directPath},
+		{name: "Internal", run: refusing(codes.Internal), on: virtualServer, paths: directPath},
+		{name: "ResourceExhausted", run: refusing(codes.ResourceExhausted), on: virtualServer, paths: directPath},
 	}},
 	{"S11", "after a pause beyond the deadline, the first Ctx.Err reports the end", []part{
 		{run: pausedBeyondDeadline, on: realServer, paths: remotePaths, upstream: "contexts live after the pause"},
@@ -573,27 +572,22 @@ func closed(ch <-chan struct{}) bool {
 	}
 }
 
-// refusing has a server that answers renewals with the code.
+// refusing has a server that refuses streams of renewals with the code.
 func refusing(code codes.Code) func(*env) error {
 	return func(e *env) error {
-		const n, window = 20, 5 * time.Second
-		renewals := &fault.Renewals{}
-		single.place(e)
-		own := etcdtest.New(e, etcdtest.Config(func(_ int, cfg *embed.Config) {
-			cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, renewals.Option())
-		}))
-		client := own.Client(e)
-		for range n {
+		const sessions, seconds = 20, 5
+		client, network := e.remote()
+		for range sessions {
 			e.session(client, library.SessionOptions{TTL: 10})
 		}
-		renewals.Refuse(code)
-		etcdtest.Eventually(e, func() bool { return renewals.Streams() > 1 }, "the first renewal is refused")
-		before, began := renewals.Streams(), time.Now()
-		closes(e.Context().Done(), window)
-		asked := renewals.Streams() - before
-		e.Logf("%d streams in %v", asked, window)
-		if limit := 4 * n * time.Since(began).Seconds(); float64(asked) > limit {
-			return fmt.Errorf("asked %d times in %v", asked, window)
+		refusal := "refused-" + code.String()
+		network.SetScope(virtual.RenewalsOnly)
+		network.Set(refusal, 1)
+		network.Cut()
+		etcdtest.Eventually(e, func() bool { return e.bubble.Faults()[refusal] > 0 }, "the first renewal is refused")
+		time.Sleep(seconds * time.Second)
+		if n := e.bubble.Faults()[refusal]; n > 4*seconds {
+			return fmt.Errorf("%d attempts in %d s", n, seconds)
 		}
 		return nil
 	}

@@ -49,11 +49,9 @@ type server int
 const (
 	// These two are in virtual time, unless ETCD_BINARY is set.
 	anyServer server = iota
-	ownServer        // may be compacted
+	ownServer        // may be compacted and restarted
 
-	// These two have real connections.
-	realServer
-	ownRealServer // may be compacted and restarted
+	realServer // has real connections
 
 	// The others are always embedded, so their cases don't run if ETCD_BINARY is set.
 	virtualServer
