@@ -149,12 +149,21 @@ func (c candidacy) run(ctx context.Context) (led, again bool, err error) {
 	status.opened(s)
 
 	var result, cause error
+	var keyGone bool
 	e := NewElection(s, c.prefix)
 	err = e.Lead(ctx, c.value, func(ctx context.Context) error {
 		led = true
-		status.elected(ctx, Leader{e.Key(), e.Rev(), c.value, e.Header().GetRevision()})
+		term := ticket{e.Key(), e.Rev()}
+		status.elected(ctx, Leader{term.key, term.rev, c.value, e.Header().GetRevision()})
 		result = c.work(ctx, e)
 		cause = context.Cause(ctx)
+		// etcd may reject a write before the watch has reported the loss. Only a read tells that from
+		// a guard that has failed for another reason: a resignation that is retried cannot know who
+		// has deleted the key.
+		if isRejection(result) {
+			found, err := e.queue.find(ctx, term.key)
+			keyGone = err == nil && found != term
+		}
 		return nil // so that err is only about the leadership
 	})
 	status.ended(err)
@@ -162,9 +171,7 @@ func (c candidacy) run(ctx context.Context) (led, again bool, err error) {
 		return false, ctx.Err() != nil || isDeposed(err) || retry.Transient(err), err
 	}
 	interrupted := cause != nil && (result == nil || isLoss(result, cause) || errors.Is(result, context.Canceled))
-	// etcd may reject a write before the watch has reported the loss. The resignation then finds the
-	// key gone, which tells this case from a guard that has failed for another reason.
-	rejected := isDeposed(err) && (isDeposed(result) || errors.Is(result, ErrGuardFailed))
+	rejected := (keyGone || isDeposed(err)) && isRejection(result)
 	return true, interrupted || rejected, result
 }
 
@@ -180,6 +187,9 @@ func (c candidacy) closeSession(s *Session, led bool) {
 		_, _ = c.client.Revoke(ctx, s.Lease())
 	}
 }
+
+// isRejection reports whether err is how a write of a deposed leader fails.
+func isRejection(err error) bool { return isDeposed(err) || errors.Is(err, ErrGuardFailed) }
 
 // isDeposed reports whether err says that a candidate no longer has its key.
 func isDeposed(err error) bool {

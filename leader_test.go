@@ -547,3 +547,31 @@ func TestRunLeader_TermResetsBackoff(t *testing.T) {
 		require.Equal(t, 10, terms)
 	})
 }
+
+func TestRunLeader_StartsAgainIfTheResignationIsRetried(t *testing.T) {
+	for name, disturb := range map[string]func(*virtual.Network){
+		"retried": func(n *virtual.Network) {
+			n.Stall(2 * time.Millisecond)
+			time.AfterFunc(time.Millisecond, n.Cut)
+		},
+		"hedged": func(n *virtual.Network) { n.Stall(5 * time.Second) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				t, c, network := remote(b)
+				terms := 0
+				work := func(ctx context.Context, e *concurrency.Election) error {
+					if terms++; terms > 1 {
+						return nil
+					}
+					_, err := c.Delete(ctx, e.Key())
+					require.NoError(t, err)
+					disturb(network)
+					return concurrency.ErrGuardFailed
+				}
+				require.NoError(t, concurrency.RunLeader(t.Context(), c, "name", "", work, concurrency.WithTTL(10)))
+				require.Equal(t, 2, terms)
+			})
+		})
+	}
+}
