@@ -270,8 +270,9 @@ func (s *Session) Orphan() {
 // server can be reached. It returns ctx.Err() if the context given with [WithContext] is done. A
 // lease that no longer exists is not an error, so Close may be called twice.
 //
-// When Close returns, the session's goroutines have stopped. A client with a password keeps its
-// renewal stream for another minute, or until it is closed, so that the next session need not log in.
+// When Close returns, the session's goroutines have stopped. A client that has a password, or
+// borrows the connection of another client, keeps its renewal and watch streams for another minute
+// or until the connection is closed, so that the next session need not log in.
 func (s *Session) Close() error { return s.CloseContext(context.Background()) }
 
 // CloseContext is like [Session.Close], but returns ctx.Err() if ctx is done first. The lease then

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"runtime"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -103,8 +104,9 @@ func TestWatch_LostConnectionCostsOneRead(t *testing.T) {
 func TestStream_IsReused(t *testing.T) {
 	for _, replaced := range []bool{false, true} {
 		withServer(t, func(t *testing.T, f *fixture) {
+			f.client.Username = "user"
 			if replaced {
-				f.client.Watcher, f.client.Username = namespace.NewWatcher(f.client.Watcher, "space/"), "user"
+				f.client.Watcher = namespace.NewWatcher(f.client.Watcher, "space/")
 			}
 			release := f.Retain()
 			for i := range 10 {
@@ -123,12 +125,52 @@ func TestStream_IsReused(t *testing.T) {
 			require.Zero(t, f.groups(), "after ExpireIdle")
 			f.watchBriefly(t.Context())
 			release()
+			pass(maxIdle)
 			require.Zero(t, f.groups(), "after release")
 			f.watchBriefly(t.Context())
 			pass(grace)
 			require.Zero(t, f.groups(), "without Retain")
 		})
 	}
+}
+
+func TestStream_IsNotKeptWithoutAPassword(t *testing.T) {
+	withServer(t, func(t *testing.T, f *fixture) {
+		release := f.Retain()
+		f.watchBriefly(t.Context())
+		pass(grace)
+		require.Zero(t, f.groups())
+		f.watchBriefly(t.Context())
+		release()
+		require.Zero(t, f.groups(), "after release")
+	})
+}
+
+func TestStream_BurstsOfSuccessiveUsersLogInOnce(t *testing.T) {
+	withServer(t, func(t *testing.T, f *fixture) {
+		f.client.Username = "user"
+		for range 3 {
+			release := f.Retain()
+			w := f.WatchAll(t.Context(), time.Minute, slices.Repeat([]string{"key"}, 40), 0)
+			pass(time.Second)
+			release()
+			w.Stop()
+			pass(10 * time.Second)
+		}
+		require.EqualValues(t, 1, f.streamsOpened.Load())
+	})
+}
+
+func TestStream_EndsWithAReplacedWatcher(t *testing.T) {
+	withServer(t, func(t *testing.T, f *fixture) {
+		owner := v3.NewWatcher(f.client)
+		f.client.Watcher, f.client.Username = namespace.NewWatcher(owner, "space/"), "user"
+		defer f.Retain()()
+		f.watchBriefly(t.Context())
+		require.NoError(t, owner.Close())
+		pass(grace)
+		require.Zero(t, f.groups())
+	})
 }
 
 func TestOnDelete_TenThousandKeys(t *testing.T) {

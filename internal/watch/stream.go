@@ -16,7 +16,7 @@ import (
 
 // The watches of a gRPC stream are created one after the other, a round trip each, so a burst of
 // them is spread over several streams. But a client with a password logs in for each new stream, so
-// streams are shared, and kept for a while after their last watch.
+// it uses only one for each group, and keeps it for a while after its last watch.
 
 const (
 	// maxStreams bounds the streams of a group, because each of them is probed.
@@ -77,10 +77,13 @@ type stream struct {
 	idle       *time.Timer   // ends it
 }
 
-// Retain keeps idle streams open for a minute instead of a moment, until release is called.
+// Retain announces a user that may watch repeatedly until it calls release, which does nothing the
+// second time.
 //
-// release leaves nothing of its caller running: it closes all idle streams, and the others close with
-// their last watch, unless they get a new one first. It does nothing the second time.
+// If streams may log in, idle ones then stay open for a minute instead of a moment, even beyond
+// release, because the next user may follow soon. Otherwise release leaves nothing of its caller
+// running: it closes all idle streams, and the others close with their last watch, unless they get a
+// new one first.
 func (ws *Watches) Retain() (release func()) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
@@ -89,6 +92,10 @@ func (ws *Watches) Retain() (release func()) {
 		ws.mu.Lock()
 		defer ws.mu.Unlock()
 		ws.retained--
+		ws.released = time.Now()
+		if ws.conn.StreamsMayLogIn() {
+			return
+		}
 		for _, streams := range ws.streams {
 			for _, st := range slices.Clone(streams) {
 				st.closing = true
@@ -96,6 +103,11 @@ func (ws *Watches) Retain() (release func()) {
 			}
 		}
 	})
+}
+
+// keepsIdle reports whether idle streams stay open for maxIdle. The caller holds the mutex.
+func (ws *Watches) keepsIdle() bool {
+	return (ws.retained > 0 || time.Since(ws.released) < maxIdle) && ws.conn.StreamsMayLogIn()
 }
 
 // ExpireIdle closes the idle streams in a moment, even if they are retained. A loop that follows at
@@ -128,7 +140,7 @@ func (ws *Watches) join(s *subscription) *stream {
 			best = st
 		}
 	}
-	if best == nil || best.pending >= maxPending && len(ws.streams[g]) < maxStreams {
+	if best == nil || best.pending >= maxPending && len(ws.streams[g]) < maxStreams && !ws.conn.StreamsMayLogIn() {
 		best = ws.open(s.spec, g, md)
 	}
 	best.subs[s] = struct{}{}
@@ -187,16 +199,20 @@ func (st *stream) noteCreated() {
 }
 
 // anchor makes the stream of a replaced Watcher reusable, by a watch without events. That is worth
-// it only if a new stream may cost a login. A client without a connection of its own does not show
-// whether it has a password.
+// it only if a new stream may cost a login.
 func (st *stream) anchor() {
-	c := st.all.client
-	mayLogIn := c.Username != "" || c.ActiveConnection() == nil && st.all.retained > 0
-	if st.reusable || !mayLogIn {
+	if st.reusable || !st.all.conn.StreamsMayLogIn() {
 		return
 	}
 	st.reusable = true
-	cancel := st.transport.watch(spec{ctx: st.ctx, key: st.key, opts: noEvents}, func(v3.WatchResponse) {})
+	cancel := st.transport.watch(spec{ctx: st.ctx, key: st.key, opts: noEvents}, func(resp v3.WatchResponse) {
+		if resp.Canceled { // for example because the Watcher was closed
+			st.all.mu.Lock()
+			defer st.all.mu.Unlock()
+			st.reusable = false
+			st.closeIfIdle()
+		}
+	})
 	context.AfterFunc(st.ctx, cancel)
 }
 
@@ -212,7 +228,7 @@ func (st *stream) leave(s *subscription) {
 	case st.closing || !st.reusable:
 		st.closeIfIdle()
 	// If metadata differs from request to request, there are many groups, and none is used again.
-	case st.all.retained > 0 && (st.group.metadata == "" || len(st.all.streams) <= maxStreams):
+	case st.all.keepsIdle() && (st.group.metadata == "" || len(st.all.streams) <= maxStreams):
 		st.idle.Reset(maxIdle)
 	default:
 		st.idle.Reset(grace)

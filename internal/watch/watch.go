@@ -34,6 +34,7 @@ type Watches struct {
 	opened   int                 // stream numbers handed out so far
 	free     []string            // stream numbers that can be used again
 	retained int                 // calls of Retain that were not released
+	released time.Time           // when the last one was
 }
 
 // NewWatches returns the Watches of a client, whose requests go through conn.
