@@ -134,7 +134,7 @@ func (l *lease) keepAlive(ctx context.Context, status leaseStatus, began time.Ti
 	if status.fromDouble {
 		double := &testDouble{lease: l}
 		l.renewal.Renew = double.renew
-		if err := double.start(); err != nil {
+		if err := double.start(ctx); err != nil {
 			return err
 		}
 	}
@@ -261,7 +261,8 @@ func (l *lease) timeToLive(ctx context.Context) (leaseStatus, error) {
 	var err error
 	if l.state.conn.LeaseReplaced() {
 		resp, err = callOptional(send)
-		if errors.Is(err, errors.ErrUnsupported) {
+		empty := err == nil && l.isDouble(resp.ResponseHeader) && resp.TTL == 0 && resp.GrantedTTL == 0
+		if empty || errors.Is(err, errors.ErrUnsupported) {
 			// Nothing is known about the expiry until the first renewal.
 			return leaseStatus{id: l.id, ttl: l.clock.ttl, expiry: sent, fromDouble: true}, nil
 		}

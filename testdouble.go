@@ -20,8 +20,8 @@ type testDouble struct {
 	hasServer atomic.Bool // the lease can expire after all, so only real renewals count
 }
 
-// start calls KeepAlive, if the double implements it.
-func (d *testDouble) start() (err error) {
+// start calls KeepAlive, if the double implements it. An error is ignored if KeepAliveOnce works.
+func (d *testDouble) start(ctx context.Context) (err error) {
 	l := d.lease
 	d.responses, err = callOptional(func() (<-chan *v3.LeaseKeepAliveResponse, error) {
 		return l.client.KeepAlive(l.ctx, l.id)
@@ -30,7 +30,12 @@ func (d *testDouble) start() (err error) {
 	case err == nil:
 		l.work.Go(d.follow)
 	case !errors.Is(err, errors.ErrUnsupported):
-		return err
+		d.responses = nil
+		ctx, cancel := context.WithTimeout(ctx, l.clock.ttl)
+		defer cancel()
+		if resp, failure := d.renew(ctx, l.id); failure != nil || resp.TTL <= 0 {
+			return err
+		}
 	}
 	return nil
 }
@@ -56,7 +61,8 @@ func (d *testDouble) renew(ctx context.Context, id v3.LeaseID) (*v3.LeaseKeepAli
 	resp, err := callOptional(func() (*v3.LeaseKeepAliveResponse, error) {
 		return d.lease.state.conn.KeepAliveOnce(ctx, id)
 	})
-	if errors.Is(err, errors.ErrUnsupported) && d.responses != nil && !d.hasServer.Load() {
+	empty := err == nil && resp.GetClusterId() == 0 && resp.ID == v3.NoLease && resp.TTL == 0
+	if (empty || errors.Is(err, errors.ErrUnsupported)) && d.responses != nil && !d.hasServer.Load() {
 		return &v3.LeaseKeepAliveResponse{ID: id, TTL: int64(d.lease.clock.ttl / time.Second)}, nil
 	}
 	return resp, err

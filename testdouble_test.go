@@ -70,3 +70,40 @@ func TestNewSession_ReturnsTheErrorOfATestDouble(t *testing.T) {
 	_, err := concurrency.NewSession(c)
 	require.Equal(t, double.err, err)
 }
+
+// stubbedDouble adds methods with fixed responses.
+type stubbedDouble struct {
+	*keepAliveDouble
+
+	renewal clientv3.LeaseKeepAliveResponse
+}
+
+func (d stubbedDouble) KeepAliveOnce(context.Context, clientv3.LeaseID) (*clientv3.LeaseKeepAliveResponse, error) {
+	return &d.renewal, nil
+}
+
+func (stubbedDouble) TimeToLive(context.Context, clientv3.LeaseID, ...clientv3.LeaseOption) (*clientv3.LeaseTimeToLiveResponse, error) {
+	return &clientv3.LeaseTimeToLiveResponse{}, nil
+}
+
+func TestSession_TestDoubleNeedsOneWayToRenew(t *testing.T) {
+	renewed := clientv3.LeaseKeepAliveResponse{ID: 1, TTL: 60}
+	for name, change := range map[string]func(*stubbedDouble){
+		"empty responses":       func(*stubbedDouble) {},
+		"KeepAlive fails":       func(d *stubbedDouble) { d.renewal, d.err = renewed, errors.New("not implemented") },
+		"KeepAlive returns nil": func(d *stubbedDouble) { d.renewal, d.responses = renewed, nil },
+	} {
+		for _, id := range []clientv3.LeaseID{clientv3.NoLease, 1} {
+			synctest.Test(t, func(t *testing.T) {
+				c, double := clientWithDouble(t)
+				stubbed := stubbedDouble{keepAliveDouble: double}
+				change(&stubbed)
+				c.Lease = stubbed
+				s, err := concurrency.NewSession(c, concurrency.WithLease(id))
+				require.NoError(t, err, name)
+				time.Sleep(10 * s.TTL())
+				require.NoError(t, s.Health(), name)
+			})
+		}
+	}
+}
