@@ -21,9 +21,10 @@ import (
 // continues in the order of revisions. Each response has one KeyValue, which was the leader's at the
 // revision in the header. The channel does not report that there is no leader; [Election.Leaders] does.
 //
-// A slow reader skips intermediate values. It still receives the latest one, and the last value that
-// each of up to 16 former leaders proclaimed. After a lost connection, Observe may continue with the
-// current leader and skip what happened in between.
+// A slow reader skips intermediate values. It still receives the latest one, and up to 16 last
+// values of former leaders are kept for it. But Observe is not a complete history: after a lost
+// connection, or when a term is shorter than a round trip to etcd, it may continue with the current
+// leader and skip what happened in between, including last values.
 //
 // Transient errors are retried. The channel is closed when ctx is done, when the client is closed, or
 // when a permanent error, such as a missing permission, prevents reading the election.
