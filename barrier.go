@@ -496,7 +496,7 @@ func readUntilAnswered(ctx context.Context, client *v3.Client, apply func(STM) e
 		switch {
 		case err == nil || ctx.Err() != nil || err == context.Canceled: // which means that the client was closed
 			return err
-		case !retry.Transient(err):
+		case !retry.Transient(err), stateOf(client).conn.OwnerClosed(err):
 			return err
 		}
 		retry.Pause(ctx, n)

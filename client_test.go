@@ -85,6 +85,43 @@ func TestSession_LeaseCloseStopsRenewals(t *testing.T) {
 	})
 }
 
+func TestSession_OwnerOfTheConnectionIsClosed(t *testing.T) {
+	for _, expired := range []bool{false, true} {
+		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+			t, owner, network := remote(b)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+			defer cancel()
+			c := clientv3.NewCtxClient(t.Context())
+			c.KV, c.Lease, c.Watcher = owner.KV, owner.Lease, owner.Watcher
+			f := fault.Wrap(c)
+			c.Lease = owner.Lease
+			newMutex := func() *concurrency.Mutex {
+				s, err := concurrency.NewSession(c)
+				require.NoError(t, err)
+				return concurrency.NewMutex(s, "name")
+			}
+			holder, waiter := newMutex(), newMutex()
+			require.NoError(t, holder.Lock(ctx))
+			waited := make(chan error, 1)
+			go func() { waited <- waiter.Lock(ctx) }()
+			b.Sleep(time.Second)
+			wantLock, wantUnlock := context.Canceled, context.Canceled
+			if expired { // the keys are then deleted in the background
+				network.Stall(2 * time.Minute)
+				b.Sleep(time.Minute)
+				wantLock, wantUnlock = concurrency.ErrSessionExpired, nil
+			}
+			owner.Close()
+			require.Equal(t, wantLock, <-waited)
+			require.Equal(t, wantUnlock, holder.Unlock(ctx))
+			b.Sleep(time.Second)
+			f.Reset()
+			b.Sleep(2 * time.Minute)
+			require.Zero(t, f.Count(fault.Txn)+f.Count(fault.Get)+f.Count(fault.Watch))
+		})
+	}
+}
+
 // The connection may have a password, and then each stream is a login.
 func TestSession_SuccessiveSessionsShareAStream(t *testing.T) {
 	var renewals streams

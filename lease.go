@@ -175,10 +175,12 @@ func (l *lease) loss() error {
 	switch {
 	case l.client.Ctx().Err() != nil:
 		return context.Canceled
-	case l.lost.Err() != nil:
-		return ErrSessionExpired // bare, and not the cause of lost, see ErrSessionExpired
+	case l.lost.Err() == nil:
+		return nil
+	case context.Cause(l.lost) == ErrClientClosed: // the owner of a borrowed connection
+		return context.Canceled
 	}
-	return nil
+	return ErrSessionExpired // bare, and not the cause of lost, see ErrSessionExpired
 }
 
 // answered records the answer to a renewal that was sent at the given time.

@@ -14,6 +14,9 @@ import (
 // [lease.loss]. If the response is that the lease does not exist, the session has ended.
 func request[R any](ctx context.Context, l *lease, call func(context.Context) (R, error)) (R, error) {
 	resp, err := retry.Call(ctx, &l.caller, call)
+	if l.state.conn.OwnerClosed(err) {
+		l.finish(clientClosed)
+	}
 	switch {
 	case err == nil:
 	case ctx.Err() != nil:

@@ -8,10 +8,13 @@ package rawclient
 import (
 	"cmp"
 	"context"
+	"errors"
 	"reflect"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	v3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // Client gives access to an etcd client without the client's own retries.
@@ -39,6 +42,17 @@ func New(client *v3.Client) *Client {
 // Ctx returns a context that is canceled when the client is closed. It is not nil even if the
 // client is a struct literal.
 func (c *Client) Ctx() context.Context { return cmp.Or(c.client.Ctx(), context.Background()) }
+
+// errConnClosing is how requests fail on a closed connection. gRPC has deprecated its name for it.
+var errConnClosing = status.Error(codes.Canceled, "grpc: the client connection is closing")
+
+// OwnerClosed reports whether err means that the client has borrowed its connection from another
+// client, which was closed. Ctx does not show that.
+func (c *Client) OwnerClosed(err error) bool {
+	// A proxy that shuts down may pass the same error on, but then the owner's Lease is still open.
+	return c.client.ActiveConnection() == nil && errors.Is(err, errConnClosing) &&
+		(c.LeaseReplaced() || c.LeaseCtx().Err() != nil)
+}
 
 // KV returns the client's KV API, if possible without retries.
 func (c *Client) KV() v3.KV {

@@ -9,7 +9,7 @@ import (
 const (
 	// maxTokens is the size of a full budget.
 	maxTokens = 5
-	// responsesPerToken keeps the extra load on a slow server at hedgeWidth/responsesPerToken, or 6%.
+	// responsesPerToken keeps the extra load on a slow server at hedgeWidth/responsesPerToken, or 4%.
 	responsesPerToken = 50
 )
 

@@ -100,7 +100,7 @@ func TestBudget_LongOutage(t *testing.T) {
 			caller, over := newCaller(9*time.Second), time.Now().Add(10*time.Minute)
 			var inFlight atomic.Int64
 			ratio := load(t, caller, goroutines, 1, func(ctx context.Context) error {
-				assert.LessOrEqual(t, inFlight.Add(1), int64(7*goroutines))
+				assert.LessOrEqual(t, inFlight.Add(1), int64(5*goroutines))
 				defer inFlight.Add(-1)
 				if time.Now().Before(over) {
 					<-ctx.Done()

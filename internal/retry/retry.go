@@ -17,9 +17,10 @@ import (
 
 const (
 	// hedgeWidth is the number of requests in a hedge. gRPC picks the members in turn, so two requests
-	// in a row reach two members. But another request of the client often comes between them, because
-	// probes and renewals are due at the same time. With three, that would have to happen twice.
-	hedgeWidth = 3
+	// in a row reach two members. If other requests of the client come between them, both may reach
+	// the same member, so a second hedge follows within the patience. A single endpoint needs as
+	// many, because it may be a proxy for several members.
+	hedgeWidth = 2
 	// maxHedges is the number of hedges that a call may have in flight.
 	maxHedges = 2
 )
@@ -86,9 +87,11 @@ func (c *Caller) remove(cancel *context.CancelFunc) {
 // Call calls send until it returns a result or an error that is not transient. It returns ctx.Err()
 // if ctx is done first. No call of send is running when Call returns.
 //
-// A member may stop responding while its connection stays open. So Call hedges after a third of the
-// patience, and then at intervals that double up to the patience, as far as the client's budget
-// allows. The first response counts. Old hedges are canceled to make room for new ones, but the
+// A member may stop responding while its connection stays open. So Call hedges after one and two
+// thirds of the patience, and then at intervals that double up to the patience, as far as the
+// client's budget allows.
+//
+// The first response counts. Old hedges are canceled to make room for new ones, but the
 // original request is not, because a slow server would then never respond in time. Call does not
 // hedge while requests fail with transient errors, because their retries reach all members.
 func Call[R any](ctx context.Context, caller *Caller, send func(context.Context) (R, error)) (R, error) {
@@ -144,7 +147,7 @@ func (c *call[R]) attempt(ctx context.Context, paid bool) {
 		resp, err := c.send(ctx)
 		switch {
 		case err != nil && ctx.Err() != nil: // the error says nothing about the request
-		case err == nil || !Transient(err):
+		case err == nil || !Transient(err) || c.caller.Client.OwnerClosed(err):
 			c.finish(resp, err, time.Since(sent), paid)
 		default:
 			c.caller.Client.Redial()
@@ -174,12 +177,17 @@ func (c *call[R]) notify(reason error) {
 	}
 }
 
-// pause waits before a retry.
+// pause waits before a retry. It cancels the call if the client is closed.
 func (c *call[R]) pause(ctx context.Context, d time.Duration) {
 	c.mu.Lock()
 	c.lastRetry = time.Now().Add(d)
 	c.mu.Unlock()
-	Sleep(ctx, d)
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	case <-c.caller.Client.Ctx().Done():
+		c.cancel()
+	}
 }
 
 // throttle waits until the budget allows a retry, and reports whether it does.
@@ -228,8 +236,10 @@ func (c *call[R]) hedge() {
 			inFlight = inFlight[1:]
 		}
 		c.notify(ErrNoAnswer)
+		if len(inFlight) > 0 {
+			interval = min(2*interval, patience)
+		}
 		inFlight = append(inFlight, c.startHedge())
-		interval = min(2*interval, patience)
 		Sleep(c.ctx, Spread(interval))
 	}
 	for _, stop := range inFlight {

@@ -38,7 +38,7 @@ func (s *sent) call() (n int, end func()) {
 	}
 }
 
-// A third of the patience, then intervals that double up to the patience, three calls each time. Each
+// A third of the patience twice, then intervals that double up to the patience, two calls each time. Each
 // interval is up to a tenth shorter at random. The first call is not called off: its answer is as good.
 func TestCall_HedgingSchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -47,7 +47,7 @@ func TestCall_HedgingSchedule(t *testing.T) {
 			n, end := s.call()
 			defer end()
 			if n == 1 {
-				Sleep(ctx, 20*time.Second) // before the fifth interval is over
+				Sleep(ctx, 21*time.Second) // before the sixth interval is over
 				return n, ctx.Err()
 			}
 			<-ctx.Done()
@@ -55,11 +55,12 @@ func TestCall_HedgingSchedule(t *testing.T) {
 		})
 		require.NoError(t, err)
 		require.Equal(t, 1, answer)
-		require.Len(t, s.at, 13)
+		require.Len(t, s.at, 11)
 		require.Zero(t, s.at[0])
-		for i, interval := range []time.Duration{2 * time.Second, 4 * time.Second, 6 * time.Second, 6 * time.Second} {
-			before, calls := s.at[3*i], s.at[3*i+1:3*i+4]
-			require.Len(t, slices.Compact(slices.Clone(calls)), 1, "three calls at once")
+		for i, interval := range []time.Duration{2, 2, 4, 6, 6} {
+			interval *= time.Second
+			before, calls := s.at[2*i], s.at[2*i+1:2*i+3]
+			require.Len(t, slices.Compact(slices.Clone(calls)), 1, "two calls at once")
 			require.LessOrEqual(t, calls[0]-before, interval)
 			require.GreaterOrEqual(t, calls[0]-before, interval*9/10)
 		}
@@ -86,8 +87,8 @@ func TestCall_HedgesAreSpread(t *testing.T) {
 			})
 		}
 		calls.Wait()
-		require.Len(t, s.at, 4*20)
-		for calls := range slices.Chunk(s.at[20:], 3) {
+		require.Len(t, s.at, 3*20)
+		for calls := range slices.Chunk(s.at[20:], 2) {
 			require.Len(t, slices.Compact(slices.Clone(calls)), 1)
 		}
 		require.Len(t, slices.Compact(s.at[20:]), 20)
@@ -113,9 +114,9 @@ func TestCall_NoHedgeWhileRetrying(t *testing.T) {
 		})
 		require.NoError(t, err)
 		require.Less(t, len(s.at), int(time.Hour/(MaxPause/2))+20)
-		last := s.at[len(s.at)-4:]
+		last := s.at[len(s.at)-3:]
 		require.Less(t, last[0]-time.Hour, MaxPause)
-		require.Equal(t, last[1], last[3], "three are sent")
+		require.Equal(t, last[1], last[2], "two are sent")
 		require.Equal(t, 2*time.Second, last[1]-last[0], "a third of the patience later")
 	})
 }
@@ -144,7 +145,7 @@ func TestCall_FirstResponseCounts(t *testing.T) {
 		require.Equal(t, 2, answer)
 		require.Equal(t, s.at[1]+2*time.Second, time.Since(s.began), "when the last of them has returned")
 		require.Zero(t, s.running)
-		require.Len(t, s.at, 4)
+		require.Len(t, s.at, 3)
 	})
 }
 
@@ -171,7 +172,11 @@ func TestCall_ReachesAnotherMember(t *testing.T) {
 					return n, ctx.Err()
 				})
 				require.NoError(t, err)
-				require.LessOrEqual(t, time.Since(s.began), HedgeAfter(patience), "%d before, one after %d", before, between)
+				limit := HedgeAfter(patience)
+				if between == 2 { // within the first hedge
+					limit *= 2
+				}
+				require.LessOrEqual(t, time.Since(s.began), limit, "%d before, one after %d", before, between)
 			})
 		}
 	}
@@ -262,6 +267,19 @@ func TestCaller_Cancel(t *testing.T) {
 		}
 		require.Equal(t, 1, requests)
 		require.Empty(t, caller.inFlight)
+	})
+}
+
+func TestCall_NoRetryOnAClosedClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client, began := v3.NewCtxClient(t.Context()), time.Now()
+		time.AfterFunc(time.Second, func() { client.Close() })
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		caller := &Caller{Client: NewClient(client), Patience: time.Hour}
+		_, err := Call(ctx, caller, func(context.Context) (int, error) { return 0, rpctypes.ErrNoLeader })
+		require.Equal(t, context.Canceled, err)
+		require.Equal(t, time.Second, time.Since(began))
 	})
 }
 

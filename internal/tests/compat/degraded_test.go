@@ -62,7 +62,7 @@ func slowServer(e *env) error {
 	if err := ends(p.start(e.Context()), ample, nil); err != nil {
 		return fmt.Errorf("acquiring: %w", err)
 	}
-	if n := p.faults.Count(fault.Txn); n > 4 { // one, and three beside it
+	if n := p.faults.Count(fault.Txn); n > 3 { // the request and one hedge
 		return fmt.Errorf("%d joins", n)
 	}
 	if !p.owns() {
