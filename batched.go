@@ -53,9 +53,12 @@ func (q queue) joinBatched(ctx context.Context, txn join) (v view, found *mvccpb
 
 // removeBatched is [queue.remove] for a queue with a Batcher. It would delete a later ticket with
 // the same key too, so it is only for a release, after which nobody wants the key.
-func (q queue) removeBatched(ctx context.Context, t ticket) (*pb.ResponseHeader, error) {
+func (q queue) removeBatched(ctx context.Context, t ticket, deletions *atomic.Int64) (*pb.ResponseHeader, error) {
 	r := q.batcher.Do(ctx, q.prefix, []v3.Op{v3.OpDelete(t.key, v3.WithPrevKV())})
-	if r.Err == nil && !t.firstOf(r.Responses[0].GetResponseDeleteRange().GetPrevKvs()) && q.wasLost(ctx, r.Uncertain) {
+	if r.Uncertain {
+		deletions.Add(1)
+	}
+	if r.Err == nil && !t.firstOf(r.Responses[0].GetResponseDeleteRange().GetPrevKvs()) {
 		return r.Header, ErrSessionExpired
 	}
 	return r.Header, r.Err

@@ -15,7 +15,7 @@ import (
 func (q queue) release(ctx context.Context, h *hold, all bool) (header *pb.ResponseHeader, err error) {
 	trace, last := q.slots().release(h, all)
 	if last {
-		header, err = q.leave(ctx, h.grant)
+		header, err = q.leave(ctx, h)
 	}
 	if err != ErrSessionExpired {
 		trace.await(trace.released(ctx, err))
@@ -25,17 +25,20 @@ func (q queue) release(ctx context.Context, h *hold, all bool) (header *pb.Respo
 	return header, err
 }
 
-// leave deletes the ticket of g, as [slots.release] has decided. It returns [ErrSessionExpired] if
+// leave deletes the ticket of h, as [slots.release] has decided. It returns [ErrSessionExpired] if
 // the ownership was lost before, with a header if a server has found the key gone. After any other
 // error the deletion continues in the background, because the ticket blocks everybody behind it.
-func (q queue) leave(ctx context.Context, g *grant) (header *pb.ResponseHeader, err error) {
-	l := q.lease()
+func (q queue) leave(ctx context.Context, h *hold) (header *pb.ResponseHeader, err error) {
+	l, g := q.lease(), h.grant
 	l.use()
 	defer l.unuse()
 	if q.batcher != nil {
-		header, err = q.removeBatched(ctx, g.ticket)
+		header, err = q.removeBatched(ctx, g.ticket, &g.deletions)
 	} else {
 		header, err = q.remove(ctx, g.ticket, &g.deletions)
+	}
+	if err == ErrSessionExpired && header != nil && !q.wasLost(ctx, h) {
+		err = nil
 	}
 	failed := err != nil && err != ErrSessionExpired
 	q.slots().released(g, failed)
@@ -72,8 +75,8 @@ func (q queue) removeAfterLoss(ctx context.Context, t ticket) {
 }
 
 // remove deletes the ticket, and never a later one with the same key. The deletion has to be decided in the slot before.
-// deletions counts the requests that may have deleted it. If the ticket is gone and there are none, somebody else has
-// deleted it, and remove returns [ErrSessionExpired].
+// deletions counts the requests that may have deleted it. If the ticket was gone already,
+// remove returns [ErrSessionExpired].
 func (q queue) remove(ctx context.Context, t ticket, deletions *atomic.Int64) (*pb.ResponseHeader, error) {
 	l := q.lease()
 	present, then, els := q.removal(t)
@@ -84,7 +87,8 @@ func (q queue) remove(ctx context.Context, t ticket, deletions *atomic.Int64) (*
 	switch {
 	case err != nil:
 		return nil, err
-	case !resp.Succeeded && q.wasLost(ctx, deletions.Add(-1) > 0):
+	case !resp.Succeeded:
+		deletions.Add(-1)
 		return resp.Header, ErrSessionExpired
 	}
 	return resp.Header, nil
@@ -92,9 +96,12 @@ func (q queue) remove(ctx context.Context, t ticket, deletions *atomic.Int64) (*
 
 // wasLost reports whether a ticket that a deletion has found gone was lost. If another request of
 // this process may have deleted it, only a lease that is gone too shows that.
-func (q queue) wasLost(ctx context.Context, uncertain bool) bool {
-	if !uncertain {
+func (q queue) wasLost(ctx context.Context, h *hold) bool {
+	if h.deletions.Load() == 0 {
 		return true
+	}
+	if h.plain {
+		return false // not worth a request, because Unlock reports no loss
 	}
 	ctx, cancel := context.WithTimeout(ctx, cleanUpWait)
 	defer cancel()
