@@ -146,12 +146,17 @@ var electionCosts = []operationCost{
 		require.NoError(t, err)
 		require.NoError(t, held.Unlock(t.Context()))
 	}},
-	{"Observe", nil, traffic{requests: 1, watches: 1, events: 1, streams: costRuns, logins: costRuns},
+	{
+		"Observe", nil,
+		traffic{requests: 1, watches: 1, events: 1, streams: costRuns, logins: costRuns},
 		untilElected(func(ctx context.Context, l *lockTest) error {
 			<-concurrency.NewElection(l.session, l.name).Observe(ctx)
 			return nil
-		})},
-	{"LeadersOf", nil, traffic{requests: 1, watches: 1, events: 1, streams: costRuns, logins: costRuns},
+		}),
+	},
+	{
+		"LeadersOf", nil,
+		traffic{requests: 1, watches: 1, events: 1, streams: costRuns, logins: costRuns},
 		untilElected(func(ctx context.Context, l *lockTest) error {
 			for leader, err := range concurrency.LeadersOf(ctx, l.client, l.name) {
 				if err != nil || leader.Key != "" {
@@ -159,7 +164,8 @@ var electionCosts = []operationCost{
 				}
 			}
 			return ctx.Err()
-		})},
+		}),
+	},
 	{"RunLeader", nil, traffic{requests: 4}, func(t *testing.T, l *lockTest, _ holder) {
 		work := func(context.Context) error { return errWork }
 		require.ErrorIs(t, concurrency.RunLeader(t.Context(), l.client, l.name, "value", work), errWork)
@@ -187,7 +193,9 @@ var transactionCosts = []operationCost{
 		s.Range("a", "b")
 		s.DelRange("a", "b")
 	})},
-	{"STM.Retry", nil, traffic{requests: 1, watches: 1, events: 1, streams: 1, logins: 1},
+	{
+		"STM.Retry", nil,
+		traffic{requests: 1, watches: 1, events: 1, streams: 1, logins: 1},
 		untilElected(func(_ context.Context, l *lockTest) error {
 			_, err := concurrency.NewSTM(l.client, func(s concurrency.STM) error {
 				if len(s.Range(l.name, clientv3.GetPrefixRangeEnd(l.name))) == 0 {
@@ -196,7 +204,8 @@ var transactionCosts = []operationCost{
 				return nil
 			})
 			return err
-		})},
+		}),
+	},
 }
 
 func transacting(apply func(concurrency.STM)) func(*testing.T, *lockTest, holder) {
@@ -215,15 +224,20 @@ var otherCosts = []operationCost{
 		require.NoError(t, b.Hold(t.Context()))
 		require.NoError(t, b.Release(t.Context()))
 	}},
-	{"Barrier.Wait", nil, traffic{requests: 1, watches: 1, events: 2, streams: 1, logins: 1},
+	{
+		"Barrier.Wait", nil,
+		traffic{requests: 1, watches: 1, events: 2, streams: 1, logins: 1},
 		func(t *testing.T, l *lockTest, _ holder) {
 			b := concurrency.NewBarrier(l.outside, l.name)
 			require.NoError(t, b.Hold(t.Context()))
 			call := startBlocked(t, t.Context(), concurrency.NewBarrier(l.client, l.name).Wait)
 			require.NoError(t, b.Release(t.Context()))
 			require.NoError(t, call.Wait(t))
-		}},
-	{"DoubleBarrier.Enter+Leave", nil, traffic{requests: 7, watches: 3, events: 3, streams: 1, logins: 1},
+		},
+	},
+	{
+		"DoubleBarrier.Enter+Leave", nil,
+		traffic{requests: 7, watches: 3, events: 3, streams: 1, logins: 1},
 		func(t *testing.T, l *lockTest, _ holder) {
 			first := concurrency.NewDoubleBarrier(l.session, l.name, 2)
 			second := concurrency.NewDoubleBarrier(session(t, l.outside), l.name, 2)
@@ -231,7 +245,8 @@ var otherCosts = []operationCost{
 			require.NoError(t, errors.Join(second.Enter(t.Context()), call.Wait(t)))
 			call = startBlocked(t, t.Context(), first.Leave)
 			require.NoError(t, errors.Join(second.Leave(t.Context()), call.Wait(t)))
-		}},
+		},
+	},
 	{"Inspect+InspectPrefix", nil, traffic{requests: 2}, func(t *testing.T, l *lockTest, _ holder) {
 		held := l.held(t)
 		_, err := concurrency.Inspect(t.Context(), l.client, l.name)
