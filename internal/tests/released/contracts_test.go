@@ -34,6 +34,9 @@ func TestContracts(t *testing.T) {
 		t.Run(r.Version, func(t *testing.T) {
 			r.checkOut(t)
 			r.replaceLibrary(t)
+			if r.Obsolete.Tests != "" {
+				t.Logf("%s is not run: %s", r.Obsolete.Tests, r.Obsolete.Because)
+			}
 			failures := r.runContract(t)
 			for _, c := range r.Corrected {
 				require.NotEmpty(t, c.Because, "no reason for %s", c.Tests)
@@ -68,7 +71,8 @@ func (r *release) replaceLibrary(t *testing.T) {
 
 // runContract returns the output of each test that has failed other than through a subtest.
 func (r *release) runContract(t *testing.T) (failures map[string]string) {
-	cmd := exec.CommandContext(t.Context(), "go", "test", "-json", "-count=1", "-vet=off", "./"+r.Contract)
+	cmd := exec.CommandContext(t.Context(), "go", "test", "-json", "-count=1", "-vet=off",
+		"-skip", r.Obsolete.Tests, "./"+r.Contract)
 	cmd.Dir, cmd.Stderr = r.dir, os.Stderr
 	out, err := cmd.Output()
 
@@ -84,6 +88,9 @@ func (r *release) runContract(t *testing.T) (failures map[string]string) {
 			continue
 		}
 		actions[event.Action]++
+		if event.Action == "pass" {
+			delete(outputs, event.Test)
+		}
 		if event.Action == "fail" && !explained[event.Test] {
 			failures[event.Test] = outputs[event.Test]
 			for i, c := range event.Test {
@@ -93,11 +100,11 @@ func (r *release) runContract(t *testing.T) (failures map[string]string) {
 			}
 		}
 	}
+	if actions["pass"] == 0 || actions["run"] != actions["pass"]+actions["fail"] || bytes.Contains(out, []byte(`"Output":"panic: `)) {
+		t.Fatalf("the tests did not run to the end:\n%s", strings.Join(slices.Sorted(maps.Values(outputs)), ""))
+	}
 	if len(failures) == 0 {
 		require.NoError(t, err, outputs[""])
-	}
-	if actions["pass"] == 0 || actions["run"] != actions["pass"]+actions["fail"] || bytes.Contains(out, []byte(`"Output":"panic: `)) {
-		t.Fatalf("the tests did not run to the end:\n%s", out)
 	}
 	t.Logf("%d tests pass", actions["pass"])
 	return failures
