@@ -39,6 +39,7 @@ if [ "${BASE:-}" ]; then
 fi
 build . results
 
+status=0 # one failure should not cost the other results
 for ((round = 1; round <= rounds; round++)); do
 	echo "== round $round of $rounds, after $SECONDS s"
 	for run in "${runs[@]}"; do
@@ -46,7 +47,7 @@ for ((round = 1; round <= rounds; round++)); do
 		# The long benchmarks are repeated only on request.
 		[[ $round == 1 || $only == *Scale* ]] || extra+=(-test.skip Scale)
 		[[ -z ${PROFILE:-} || $run == base ]] || extra+=(-profiles "$out")
-		"$out/$run.test" "${flags[@]}" ${extra[@]+"${extra[@]}"} | tee -a "$out/$run.txt"
+		"$out/$run.test" "${flags[@]}" ${extra[@]+"${extra[@]}"} | tee -a "$out/$run.txt" || status=1
 	done
 done
 grep -q '^Benchmark' "$out/results.txt" || { echo "no benchmark matches $only" >&2; exit 1; }
@@ -60,3 +61,5 @@ else
 		sed -E 's/-[0-9]+$//; /^upstream$/d' | sort -u | xargs)
 	benchstat -col "/lib@(upstream $others)" "$out/results.txt"
 fi
+[ $status = 0 ] || echo "some benchmarks failed; see $out/*.txt" >&2
+exit $status
