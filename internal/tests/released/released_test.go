@@ -41,8 +41,8 @@ type release struct {
 
 	Contract  string       // the folder of the contract tests
 	Corrected []correction // the contract tests that pin a wrong result
-	// Obsolete contract tests wait for a detail of the old implementation, so each would only time
-	// out. Tests is a pattern for go test -skip.
+	// Obsolete contract tests are not run, because they would use up the time limit.
+	// Tests is a pattern for go test -skip.
 	Obsolete struct{ Tests, Because string }
 
 	root string // of the working tree
