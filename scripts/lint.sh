@@ -11,9 +11,14 @@ set +e # report all findings in one run
 diff -U0 --label 'MODULES in the Makefile' --label found <(printf '%s\n' "$@" | sort) \
 	<(find . -name '.?*' -prune -o -name go.mod -exec dirname {} \; | sed 's,^\./,,' | sort)
 
+# In a workspace, the dependencies that the modules share are analyzed only once.
+work=$PWD/.build/lint.work
+mkdir -p .build && rm -f "$work"
+GOWORK=$work go work init "$@"
+packages=$(printf './%s/... ' "$@")
+GOWORK=$work "$lint" run --build-tags "$tags" $packages
+GOWORK=$work go fix -tags "$tags" -diff $packages
 for module; do
-	(cd "$module" && "$lint" run --build-tags "$tags" ./...)
-	go fix -C "$module" -tags "$tags" -diff ./...
 	go mod tidy -C "$module" -diff
 done
 
