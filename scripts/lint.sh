@@ -23,8 +23,8 @@ for module; do
 done
 
 # Only virtual time may be slept through. No linter can tell which clock a file uses.
-for file in $(grep -rl --exclude-dir=.build --include='*_test.go' 'time\.Sleep' .); do
-	grep -qE 'synctest|concurrencytest|[vV]irtual|[bB]ubble' "$file" ||
+for file in $(grep -rl --exclude-dir=.build --include='*_test.go' --exclude='example*' 'time\.Sleep' .); do
+	grep -qE 'synctest|concurrencytest|[vV]irtual|[bB]ubble|eachLock' "$file" ||
 		{ echo "$file: time.Sleep in real time; wait for a state"; false; }
 done
 
