@@ -46,7 +46,8 @@ func runExamples(t *testing.T, path string) {
 
 	text, err := os.ReadFile(path)
 	require.NoError(t, err)
-	require.Equal(t, len(examples), bytes.Count(text, []byte(address)))
+	require.Equal(t, bytes.Count(text, []byte("clientv3.New")), bytes.Count(text, []byte(address)),
+		"every client must connect to %s", address)
 	dir := newModule(t, "example_test.go", string(text))
 	run(t, dir, "go", "test", "-mod=mod", "-vet=off", "-c", "-o", "examples.exe", ".") // vet looks for the package of the examples
 	for range 2 {
