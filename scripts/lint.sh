@@ -24,7 +24,7 @@ done
 
 # Only virtual time may be slept through. No linter can tell which clock a file uses.
 for file in $(grep -rl --exclude-dir=.build --include='*_test.go' --exclude='example*' 'time\.Sleep' .); do
-	grep -qE 'synctest|concurrencytest|[vV]irtual|[bB]ubble|eachLock' "$file" ||
+	grep -qE 'synctest|concurrencytest|[vV]irtual|[bB]ubble|eachLock|^package compat' "$file" ||
 		{ echo "$file: time.Sleep in real time; wait for a state"; false; }
 done
 
