@@ -54,7 +54,7 @@ func (q queue) joinBatched(ctx context.Context, txn join) (v view, found *mvccpb
 // removeBatched is [queue.remove] for a queue with a Batcher. It would delete a later ticket with
 // the same key too, so it is only for a release, after which nobody wants the key.
 func (q queue) removeBatched(ctx context.Context, t ticket, deletions *atomic.Int64) (*pb.ResponseHeader, error) {
-	r := q.batcher.Do(ctx, q.prefix, []v3.Op{v3.OpDelete(t.key, v3.WithPrevKV())})
+	r := q.batcher.Do(ctx, q.prefix, []v3.Op{on(getAndDelete, t.key, "")})
 	if r.Uncertain {
 		deletions.Add(1)
 	}

@@ -18,14 +18,13 @@ type ownedContext struct {
 	grant   *grant
 	watched atomic.Bool
 	timer   *time.Timer // calls watch
-	detach  func() bool // from the grant
 }
 
 // follow returns the context of the ownership by g, whose ticket existed at the revision rev.
 func (q queue) follow(g *grant, rev int64) *ownedContext {
 	c := &ownedContext{queue: q, grant: g}
 	c.Context, c.cancel = context.WithCancelCause(q.session.ctx)
-	c.detach = context.AfterFunc(g.over, c.check)
+	q.slots().attach(c)
 	c.timer = time.AfterFunc(watchDelay, func() { c.watch(rev) })
 	return c
 }
@@ -40,7 +39,7 @@ func (c *ownedContext) Err() error {
 
 func (c *ownedContext) check() {
 	c.queue.lease().expire()
-	if c.grant.over.Err() != nil {
+	if c.grant.over.Load() {
 		c.cancel(c.queue.lossCause())
 	}
 }
@@ -48,7 +47,7 @@ func (c *ownedContext) check() {
 // end cancels the context, and frees what follows the grant.
 func (c *ownedContext) end(cause error) {
 	c.timer.Stop()
-	c.detach()
+	c.queue.slots().detach(c)
 	c.cancel(cause)
 }
 
@@ -86,7 +85,7 @@ func (c *ownedContext) notice(ctx context.Context, deleted bool) {
 		}
 		deleted = !q.among(g.ticket, read)
 	}
-	if deleted && g.over.Err() == nil {
+	if deleted && !g.over.Load() {
 		q.slots().forget(g)
 		c.check()
 		q.slots().traceLost(g, q.verifiedLossCause(ctx))

@@ -70,7 +70,7 @@ func (j join) conditions() (cmps []v3.Cmp) {
 func (j join) then(opts ...v3.OpOption) []v3.Op {
 	ops := make([]v3.Op, 0, len(j.relevant)+len(j.own))
 	for _, p := range j.relevant {
-		ops = append(ops, v3.OpGet(p.from, p.upTo(0)...))
+		ops = append(ops, p.read(0))
 	}
 	opts = append(opts, v3.WithLease(j.leaseID))
 	for _, key := range j.own {
@@ -83,20 +83,17 @@ func (j join) then(opts ...v3.OpOption) []v3.Op {
 func (j join) otherwise() []v3.Op {
 	ops := make([]v3.Op, 0, len(j.own)+1)
 	for _, key := range j.own {
-		ops = append(ops, v3.OpGet(key))
+		ops = append(ops, on(getKey, key, ""))
 	}
 	switch {
 	case j.relevant == nil:
 	case j.rule == rule{}: // the session may own by an earlier key, which then is the head
-		ops = append(ops, v3.OpGet(j.prefix, oldest...))
+		ops = append(ops, on(getOldest, j.prefix, j.relevant[0].end))
 	case j.onlyIfFree:
 		ops = append(ops, reads(j.relevant, 0)...)
 	}
 	return ops
 }
-
-// oldest selects the head of a queue.
-var oldest = append(v3.WithFirstCreate(), v3.WithKeysOnly())
 
 // joined returns the view after a join. Keys that were just put are the newest in their queues.
 //

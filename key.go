@@ -119,6 +119,33 @@ func (p keyRange) upTo(rev int64) []v3.OpOption {
 	}
 }
 
+// read returns the operation that reads the range, see [keyRange.upTo].
+func (p keyRange) read(rev int64) v3.Op {
+	if rev == 0 && p.newest == maxFollowed+1 {
+		return on(getNewest, p.from, p.end)
+	}
+	return v3.OpGet(p.from, p.upTo(rev)...)
+}
+
+// The operations of a free lock are copied from these. Building them from options takes several large
+// allocations each.
+var (
+	getKey       = v3.OpGet("")
+	getNewest    = v3.OpGet("", keyRange{end: "0", newest: maxFollowed + 1}.upTo(0)...)
+	getOldest    = v3.OpGet("", append(v3.WithFirstCreate(), v3.WithKeysOnly())...)
+	deleteKey    = v3.OpDelete("")
+	getAndDelete = v3.OpDelete("", v3.WithPrevKV())
+)
+
+// on returns the operation for the range from key to end, or for the key alone if end is empty.
+func on(op v3.Op, key, end string) v3.Op {
+	op.WithKeyBytes([]byte(key))
+	if end != "" {
+		op.WithRangeBytes([]byte(end))
+	}
+	return op
+}
+
 // older is true in a transaction if no ticket in the range is newer than rev.
 func (p keyRange) older(rev int64) v3.Cmp {
 	return v3.Compare(v3.CreateRevision(p.from), "<", rev+1).WithRange(p.end)
@@ -127,7 +154,7 @@ func (p keyRange) older(rev int64) v3.Cmp {
 // reads returns the operations that read the ranges.
 func reads(ranges []keyRange, rev int64) (ops []v3.Op) {
 	for _, p := range ranges {
-		ops = append(ops, v3.OpGet(p.from, p.upTo(rev)...))
+		ops = append(ops, p.read(rev))
 	}
 	return ops
 }

@@ -21,13 +21,14 @@ type ownership struct {
 
 	// held outlives the ownership: a lost lock stays here until Unlock, so that Unlock has a key to delete. To ask
 	// whether the lock is still owned, call owns.
-	held    *hold
-	holder  string // the goroutine that has acquired it; only if exclusive
-	lastRev int64  // of the latest hold, even after it has ended
-	header  *pb.ResponseHeader
-	ctx     context.Context // ends with the ownership by held; nil until somebody asks for it
-	owned   *ownedContext   // is ctx, until that has ended
-	busy    bool            // a Do or Lead is in progress
+	held      *hold
+	holder    string // the goroutine that has acquired it; only if exclusive
+	lastRev   int64  // of the latest hold, even after it has ended
+	header    *pb.ResponseHeader
+	ctx       context.Context // ends with the ownership by held; nil until somebody asks for it
+	owned     *ownedContext   // is ctx, until that has ended
+	releasing bool            // a release of held has begun
+	busy      bool            // a Do or Lead is in progress
 }
 
 // resume makes the handle own by a ticket that its lease had before, unless key or rev is missing.
@@ -156,7 +157,7 @@ func (o *ownership) replace(held *hold) {
 		o.cancel(o.queue.lossCause())
 		o.ctx = nil
 	}
-	o.held = held
+	o.held, o.releasing = held, false
 }
 
 // state returns what the handle holds, lost or not, and the latest header.
@@ -168,7 +169,7 @@ func (o *ownership) state() (*hold, *pb.ResponseHeader) {
 
 // owns reports whether the handle owns by held, as far as this process knows.
 func (o *ownership) owns(held *hold) bool {
-	if held == nil || held.over.Err() != nil {
+	if held == nil || held.over.Load() {
 		return false
 	}
 	l := o.queue.lease()
@@ -200,9 +201,9 @@ func (o *ownership) context() context.Context {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	switch {
-	case o.held == nil:
+	case o.held == nil || o.releasing:
 		return ended(o.released)
-	case o.ctx == nil && o.held.over.Err() != nil:
+	case o.ctx == nil && o.held.over.Load():
 		o.ctx = ended(o.queue.lossCause())
 	case o.ctx == nil:
 		o.owned = o.queue.follow(o.held.grant, o.header.GetRevision())
@@ -219,7 +220,7 @@ func (o *ownership) endContext(held *hold) {
 		return
 	}
 	o.cancel(o.released)
-	o.ctx = ended(o.released)
+	o.releasing = true
 }
 
 // cancel ends the context that was given out, if there is one. The caller has mu.

@@ -115,6 +115,9 @@ func (q queue) ownParts(key string) (ranges []keyRange) {
 
 // relevant returns what has to be read to know what blocks the participant. own are its keys, if they exist.
 func (q queue) relevant(own []string) (ranges []keyRange) {
+	if q.further == nil {
+		return q.rule.relevant(q.prefix, len(own))
+	}
 	for _, prefix := range q.prefixes() {
 		// If the name of one lock is below that of another, both keys are in one queue. The newest keys are read, so
 		// the participant's own must not count in the limit.

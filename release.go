@@ -113,7 +113,7 @@ func (q queue) wasLost(ctx context.Context, h *hold) bool {
 func (q queue) removal(t ticket) (present []v3.Cmp, then, els []v3.Op) {
 	for _, t := range q.tickets(t) {
 		present = append(present, t.exists())
-		then = append(then, v3.OpDelete(t.key))
+		then = append(then, on(deleteKey, t.key, ""))
 		if q.further != nil {
 			els = append(els, v3.OpTxn([]v3.Cmp{t.exists()}, []v3.Op{v3.OpDelete(t.key)}, nil))
 		}

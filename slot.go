@@ -2,7 +2,6 @@ package concurrency
 
 import (
 	"cmp"
-	"context"
 	"slices"
 	"strings"
 	"sync"
@@ -33,13 +32,13 @@ type slot struct {
 // grant is a ticket that was granted. It is deleted when the last of its holds is released.
 type grant struct {
 	ticket
-	over      context.Context // canceled when the ticket is being deleted, or was found deleted
-	setOver   context.CancelFunc
+	over      atomic.Bool  // the ticket is being deleted, or was found deleted
 	deletions atomic.Int64 // requests of any handle that may have deleted the ticket
 
 	// Guarded by the mutex of the slots:
-	holds   []*hold
-	claimed bool // by [ResumeMutex] or [ResumeElection], and not proved
+	holds    []*hold
+	contexts []*ownedContext // to be canceled when it is over
+	claimed  bool            // by [ResumeMutex] or [ResumeElection], and not proved
 }
 
 // hold is one reason to keep a grant. All plain calls of Lock, TryLock and Campaign share one hold,
@@ -74,10 +73,12 @@ func (g *grant) traceLost(cause error) {
 	}
 }
 
-func newGrant(t ticket) *grant {
-	g := &grant{ticket: t}
-	g.over, g.setOver = context.WithCancel(context.Background())
-	return g
+func (g *grant) setOver() {
+	g.over.Store(true)
+	for _, c := range g.contexts {
+		go c.check()
+	}
+	g.contexts = nil
 }
 
 func (s *slot) idle() bool {
@@ -93,7 +94,7 @@ func (s *slot) grant(t ticket) *grant {
 		return nil
 	case s.granted == nil || s.granted.rev != t.rev:
 		s.supersede()
-		s.granted = newGrant(t)
+		s.granted = &grant{ticket: t}
 	}
 	return s.granted
 }
@@ -348,7 +349,7 @@ func (s *slots) release(h *hold, all bool) (trace *lockTrace, last bool) {
 		trace = h.trace
 		g.holds = slices.DeleteFunc(g.holds, func(other *hold) bool { return other == h })
 		switch {
-		case g.over.Err() != nil:
+		case g.over.Load():
 			last = true
 		case all || len(g.holds) == 0:
 			last = true
@@ -370,6 +371,23 @@ func (s *slots) released(g *grant, failed bool) {
 }
 
 func (s *slots) forget(g *grant) { s.at(g.key, func(p *slot) { p.forget(g) }) }
+
+// attach has c canceled when its grant is over, until detach is called.
+func (s *slots) attach(c *ownedContext) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	g := c.grant
+	g.contexts = append(g.contexts, c)
+	if g.over.Load() {
+		g.setOver()
+	}
+}
+
+func (s *slots) detach(c *ownedContext) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c.grant.contexts = slices.DeleteFunc(c.grant.contexts, func(other *ownedContext) bool { return other == c })
+}
 
 func (s *slots) traceLost(g *grant, cause error) {
 	s.mu.Lock()

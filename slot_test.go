@@ -62,7 +62,7 @@ func (m *slotModel) ticket() ticket { return ticket{"name/1", m.rev} }
 
 // granted reports whether a handle owns by the newest ticket.
 func (m *slotModel) granted() bool {
-	return slices.ContainsFunc(m.grants, func(g *grant) bool { return g.ticket == m.ticket() && g.over.Err() == nil })
+	return slices.ContainsFunc(m.grants, func(g *grant) bool { return g.ticket == m.ticket() && !g.over.Load() })
 }
 
 func (m *slotModel) step(random *rand.Rand) {
@@ -101,7 +101,7 @@ func (m *slotModel) step(random *rand.Rand) {
 	}
 	for _, g := range m.grants {
 		over := m.gone[g.rev] || m.deleting[g.rev] || g.rev < m.rev
-		if g.over.Err() != nil {
+		if g.over.Load() {
 			require.True(m.tb, over, "3: %v", g.ticket)
 		} else {
 			require.False(m.tb, m.gone[g.rev] || m.deleting[g.rev], "3: %v", g.ticket)
@@ -116,7 +116,7 @@ func (m *slotModel) grant() {
 		require.Equal(m.tb, g == nil, m.deleting[m.rev], "1")
 		if g != nil {
 			require.Equal(m.tb, m.ticket(), g.ticket)
-			require.NoError(m.tb, g.over.Err())
+			require.False(m.tb, g.over.Load())
 			m.grants = append(m.grants, g)
 		}
 	})
@@ -211,8 +211,8 @@ func TestNoOlderTicketIsGranted(t *testing.T) {
 	first := s.grant(ticket{"name/1", 5})
 	require.Same(t, first, s.grant(ticket{"name/1", 5}), "all handles share a grant")
 	second := s.grant(ticket{"name/1", 7})
-	require.True(t, first.over.Err() != nil)
-	require.False(t, second.over.Err() != nil)
+	require.True(t, first.over.Load())
+	require.False(t, second.over.Load())
 	require.Nil(t, s.grant(ticket{"name/1", 5}))
 }
 
