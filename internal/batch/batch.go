@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -33,8 +34,13 @@ type Result struct {
 type Send func(ctx context.Context, ops []v3.Op) Result
 
 const (
-	// maxAlone is how many requests may be in flight before calls begin to share them.
-	maxAlone = 2
+	// maxAlone is how many calls may be in progress before further ones share requests. Below that,
+	// waking another goroutine costs more than a small batch saves.
+	maxAlone = 8
+	// maxUndelayed is how many calls may be in progress before a batch waits for more of them.
+	maxUndelayed = 32
+	// minInFlight is how many requests keep a server busy. With fewer, a batch does not wait.
+	minInFlight = 2
 	// maxDelay bounds how long a call waits for others, even behind an unresponsive member.
 	maxDelay = 5 * time.Millisecond
 	// defaultMaxOps is the default of etcd's --max-txn-ops.
@@ -43,7 +49,8 @@ const (
 
 // Batcher combines calls while the server is busy with earlier ones.
 type Batcher struct {
-	send Send
+	send  Send
+	calls atomic.Int64 // in progress
 
 	mu       sync.Mutex // guards the fields below and the batches; never held across a request
 	open     *batch     // takes further calls, or is nil
@@ -82,6 +89,8 @@ func (b *Batcher) Do(ctx context.Context, prefix string, ops []v3.Op) Result {
 	if _, ok := metadata.FromOutgoingContext(ctx); ok {
 		return b.send(ctx, ops)
 	}
+	b.calls.Add(1)
+	defer b.calls.Add(-1)
 	c := &call{prefix: prefix, ops: ops}
 	shared := b.add(c)
 	if shared == nil {
@@ -105,7 +114,7 @@ func (b *Batcher) Do(ctx context.Context, prefix string, ops []v3.Op) Result {
 func (b *Batcher) add(c *call) *batch {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.open == nil && b.inFlight < maxAlone || b.open != nil && slices.ContainsFunc(b.open.calls, c.overlaps) {
+	if b.open == nil && b.calls.Load() <= maxAlone || b.open != nil && slices.ContainsFunc(b.open.calls, c.overlaps) {
 		b.inFlight++
 		return nil
 	}
@@ -115,12 +124,20 @@ func (b *Batcher) add(c *call) *batch {
 	if b.open == nil {
 		ctx, cancel := context.WithCancel(context.Background())
 		b.open = &batch{cancel: cancel, sealed: make(chan struct{}), done: make(chan struct{})}
-		go b.run(ctx, b.open, b.latency.delay())
+		go b.run(ctx, b.open, b.delay())
 	}
 	b.open.calls = append(b.open.calls, c)
 	b.open.ops += len(c.ops)
 	b.open.waiting++
 	return b.open
+}
+
+// delay returns how long a new batch waits for more calls. The caller has mu.
+func (b *Batcher) delay() time.Duration {
+	if b.calls.Load() <= maxUndelayed || b.inFlight < minInFlight {
+		return 0
+	}
+	return b.latency.delay()
 }
 
 func (c *call) overlaps(other *call) bool {
@@ -198,7 +215,7 @@ func (b *Batcher) request(ctx context.Context, ops []v3.Op) (r Result) {
 			b.maxOps = min(b.maxOps, len(ops)*3/4)
 		}
 		b.inFlight--
-		if b.inFlight < maxAlone {
+		if b.inFlight < minInFlight {
 			b.seal(b.open)
 		}
 	}()

@@ -33,7 +33,8 @@ func runBusy(t *testing.T, test func(t *testing.T, f *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{refuse: func([]string) error { return nil }}
 		f.Batcher = New(f.respond)
-		f.inFlight, f.latency = maxAlone, latency{recent: time.Second, base: time.Millisecond}
+		f.calls.Store(maxUndelayed)
+		f.inFlight, f.latency = minInFlight, latency{recent: time.Second, base: time.Millisecond}
 		test(t, f)
 	})
 }
@@ -84,7 +85,8 @@ func TestBatcher_Delay(t *testing.T) {
 		began := time.Now()
 		f.succeed(t, "behind/", "others/")
 		require.Equal(t, time.Second+maxDelay, time.Since(began))
-		f.inFlight, began = 0, time.Now()
+		f.calls.Store(0)
+		began = time.Now()
 		f.succeed(t, "alone/")
 		require.Equal(t, time.Second, time.Since(began))
 	})
