@@ -247,7 +247,7 @@ func TestSession_WithContext(t *testing.T) {
 	t.Run("nil panics", func(t *testing.T) {
 		t.Parallel()
 		require.PanicsWithValue(t, "concurrency: WithContext: nil context", func() {
-			//lint:ignore SA1012 the caller's bug is what is tested
+			//nolint:staticcheck // the caller's bug is what is tested
 			concurrency.WithContext(nil)
 		})
 	})
