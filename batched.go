@@ -21,7 +21,7 @@ func newBatcher(l *lease) *batch.Batcher {
 		var uncertain atomic.Int64 // requests that may have been applied
 		resp, err := request(ctx, l, func(ctx context.Context) (*v3.TxnResponse, error) {
 			uncertain.Add(1)
-			resp, err := l.client.Txn(ctx).Then(ops...).Commit()
+			resp, err := commit(ctx, l.client, ops)
 			if err != nil && retry.Answered(err) {
 				uncertain.Add(-1)
 			}
@@ -32,6 +32,19 @@ func newBatcher(l *lease) *batch.Batcher {
 		}
 		return batch.Result{Header: resp.Header, Responses: resp.Responses, Uncertain: uncertain.Load() > 1}
 	})
+}
+
+// commit applies the operations. A lone deletion is cheaper for the server without a transaction.
+func commit(ctx context.Context, kv v3.KV, ops []v3.Op) (*v3.TxnResponse, error) {
+	if len(ops) > 1 || !ops[0].IsDelete() {
+		return kv.Txn(ctx).Then(ops...).Commit()
+	}
+	resp, err := kv.Do(ctx, ops[0])
+	if err != nil {
+		return nil, err
+	}
+	deleted := &pb.ResponseOp_ResponseDeleteRange{ResponseDeleteRange: (*pb.DeleteRangeResponse)(resp.Del())}
+	return &v3.TxnResponse{Header: resp.Del().Header, Responses: []*pb.ResponseOp{{Response: deleted}}}, nil
 }
 
 // joinBatched is [queue.joinOnce] for a queue with a Batcher. A retry puts the key again, which

@@ -219,7 +219,17 @@ func (b *Batcher) request(ctx context.Context, ops []v3.Op) (r Result) {
 			b.seal(b.open)
 		}
 	}()
+	growStack(0)
 	return b.send(ctx, ops)
+}
+
+// growStack gives a new goroutine the stack that a request needs, in one step. Otherwise the runtime
+// copies it several times from deep inside gRPC, which costs about 3% of a request's time.
+//
+//go:noinline
+func growStack(i int) byte {
+	var frame [10 << 10]byte
+	return frame[i]
 }
 
 // latency tells a busy server, which gains from larger batches, from a distant one, which does not.

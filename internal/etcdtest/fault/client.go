@@ -45,7 +45,11 @@ func (k *kv) Do(ctx context.Context, op clientv3.Op) (clientv3.OpResponse, error
 		_, success, failure := op.Txn()
 		ops = append(success[:len(success):len(success)], failure...)
 	}
-	return run(ctx, k.f.begin(Do, ops...), func() (clientv3.OpResponse, error) {
+	kind := Do
+	if op.IsDelete() {
+		kind = Txn
+	}
+	return run(ctx, k.f.begin(kind, ops...), func() (clientv3.OpResponse, error) {
 		return k.KV.Do(ctx, op)
 	})
 }

@@ -18,7 +18,8 @@ import (
 var ErrLostAnswer = status.Error(codes.Unavailable, "error reading from server: EOF")
 
 // Kind is a kind of call. The kinds of KV are those of its methods: a
-// transaction given to Do is of the kind Do.
+// transaction given to Do is of the kind Do. Only a deletion given to Do counts as
+// a Txn, so that one kind covers the releases of all locks.
 type Kind int
 
 // The calls that are counted and can be given faults. The others, such as
