@@ -67,8 +67,9 @@ virtual-quick: ## virtual with a fixed seed, so that a failure comes from the ch
 	@$(MAKE) --no-print-directory virtual HOURS=10 SEED=1
 
 # The seed is even, because members are stopped only in rounds without expiring tokens.
-chaos-quick: | .build ## chaos for 20 seconds
+chaos-quick: | .build ## two short rounds of chaos, without and with a password
 	go run -race ./internal/tests/robustness/chaos -evidence .build/chaos -duration 20s -slack 20s -seed 2
+	$(CHECK) ./internal/tests/robustness/chaos
 
 race: ## the tests of the library with the race detector; needs a C compiler
 	$(TEST) -race $(LIBRARY)

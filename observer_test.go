@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -203,7 +204,8 @@ func TestObserve_WithLargeValues(t *testing.T) {
 	small, err := clientv3.New(cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() { small.Close() })
-	f := counted(t, small)
+	watches := &keyWatches{Watcher: small.Watcher, key: b.name + "/"}
+	small.Watcher = watches
 	next, stop := iter.Pull2(concurrency.LeadersOf(ctx, small, b.name))
 	t.Cleanup(stop)
 	reports := func(e *concurrency.Election, value string) {
@@ -246,7 +248,7 @@ func TestObserve_WithLargeValues(t *testing.T) {
 	require.NoError(t, candidates[3].Resign(ctx))
 	require.NoError(t, calls[4].Wait(t))
 	reports(candidates[4], value(5))
-	require.Equal(t, 1, f.Count(fault.Watch), "an answer that is too large would end all watches of the client")
+	require.EqualValues(t, 1, watches.n.Load(), "a response that is too large would end all watches of the client")
 	for _, e := range candidates[4:] {
 		require.NoError(t, e.Session().Close())
 	}
@@ -532,4 +534,18 @@ func TestLeaders_BreakCancelsNoRead(t *testing.T) {
 		}
 		require.NoError(t, <-prefetched)
 	})
+}
+
+// keyWatches counts the watches of one key, and not the probes that a slow test also sees.
+type keyWatches struct {
+	clientv3.Watcher
+	key string
+	n   atomic.Int64
+}
+
+func (w *keyWatches) Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan {
+	if key == w.key {
+		w.n.Add(1)
+	}
+	return w.Watcher.Watch(ctx, key, opts...)
 }
