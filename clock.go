@@ -27,7 +27,7 @@ func (c *clock) start(expire func()) {
 	}
 }
 
-// extend moves the deadline after a renewal that was sent at the given time was answered. Once the session is
+// extend moves the deadline after a renewal that was sent at the given time was confirmed. Once the session is
 // open, a deadline that has passed stays, because somebody may have seen that the session has ended.
 func (c *clock) extend(sent time.Time, ttl time.Duration) {
 	c.mu.Lock()

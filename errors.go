@@ -112,7 +112,7 @@ func leaseExpired(err error) error {
 	return err
 }
 
-// noAnswer is the error of NewSession when no server has answered. It wraps cause and the last error of a
+// noAnswer is the error of NewSession when no server has responded. It wraps cause and the last error of a
 // call, if there is one.
 func noAnswer(client *v3.Client, waited time.Duration, what string, cause, last error) error {
 	state := "without a connection"

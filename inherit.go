@@ -46,7 +46,7 @@ func (q queue) deleteInherited(ctx context.Context) (deleted bool) {
 	for i, kvs := range read {
 		for _, kv := range kvs {
 			t, number := ticketOf(kv), strings.TrimPrefix(string(kv.Key), names[i])
-			foreign := number != "" && strings.LastIndexByte(number, '/') != 0 // such as that of a lock with a longer name
+			foreign := number != "" && strings.LastIndexByte(number, '/') != 0 // such as the key of a lock with a longer name
 			if foreign || t.key == q.key() || inUse(l.id, t.key, number) {
 				continue
 			}

@@ -204,7 +204,7 @@ func newLine(name string, rev int64, kvs []*mvccpb.KeyValue) Line {
 }
 
 // lockNameOf returns the name of the lock in which the key is a participant, if there is one. The
-// shortest name wins, so that a/~r/LEASE/RANDOM is a reader of "a" and not the holder of "a/~r".
+// shortest name wins, so that a/~r/LEASE/NUMBER is a reader of "a" and not the holder of "a/~r".
 func lockNameOf(kv *mvccpb.KeyValue) (name string, ok bool) {
 	key := string(kv.Key)
 	for i := range len(key) {

@@ -33,10 +33,10 @@ func hexID(id v3.LeaseID) string { return strconv.FormatInt(int64(id), 16) }
 
 func ticketOf(kv *mvccpb.KeyValue) ticket { return ticket{string(kv.Key), kv.CreateRevision} }
 
-// firstOf reports whether the first of the keys is that of the ticket.
+// firstOf reports whether the first of the keys is the ticket.
 func (t ticket) firstOf(kvs []*mvccpb.KeyValue) bool { return len(kvs) > 0 && ticketOf(kvs[0]) == t }
 
-// among reports whether one of the keys is that of the ticket.
+// among reports whether one of the keys is the ticket.
 func (t ticket) among(kvs []*mvccpb.KeyValue) bool {
 	return slices.ContainsFunc(kvs, func(kv *mvccpb.KeyValue) bool { return ticketOf(kv) == t })
 }

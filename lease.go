@@ -40,7 +40,7 @@ type lease struct {
 	tasks
 }
 
-// tasks is what is under way on a lease.
+// tasks is what is in progress on a lease.
 type tasks struct {
 	work     sync.WaitGroup  // in the background
 	closed   bool            // no background work may be started any more
@@ -168,7 +168,7 @@ func (l *lease) leaseNotFound() {
 }
 
 // loss returns the error with which calls fail because the lease can't be used any more, or nil. It looks at
-// the clock, because a timer may be late. Once it has returned an error, later answers to renewals don't
+// the clock, because a timer may be late. Once it has returned an error, later responses to renewals don't
 // change that.
 func (l *lease) loss() error {
 	l.expire()
@@ -183,7 +183,7 @@ func (l *lease) loss() error {
 	return ErrSessionExpired // bare, and not the cause of lost, see ErrSessionExpired
 }
 
-// answered records the answer to a renewal that was sent at the given time.
+// answered records the response to a renewal that was sent at the given time.
 func (l *lease) answered(sent time.Time, ttl time.Duration) {
 	if ttl <= 0 { // the server does not have the lease
 		l.leaseNotFound()

@@ -76,7 +76,7 @@ func (q *localQueue) await(ctx context.Context, t *turn) (err error) {
 		return nil
 	case <-ctx.Done():
 		err = ctx.Err()
-	// The client of an orphaned session ends lost only while a call is under way.
+	// The client of an orphaned session ends lost only while a call is in progress.
 	case <-l.client.Ctx().Done():
 		err = l.loss()
 	case <-l.lost.Done():

@@ -25,7 +25,7 @@ func openLease(ctx context.Context, client *v3.Client, o sessionOptions, trace *
 	if o.margin < 0 || o.leaseID == v3.NoLease && o.margin >= asked {
 		return nil, marginError(o.margin, asked)
 	}
-	// Everything that finish uses is set before the first renewal, whose answer may end the session.
+	// Everything that finish uses is set before the first renewal, whose response may end the session.
 	l := &lease{client: client, state: stateOf(client), id: o.leaseID, parent: o.ctx, trace: trace}
 	l.keepStreams = l.state.conn.StreamsMayLogIn()
 	l.done = make(chan struct{})
@@ -119,7 +119,7 @@ func (l *lease) setID() {
 // keepAlive starts the renewals of a lease for which the servers were asked at the time began.
 func (l *lease) keepAlive(ctx context.Context, status leaseStatus, began time.Time, given bool) (err error) {
 	took := time.Since(began)
-	alive := make(chan struct{}) // closed when the answer to a renewal has left the session some life
+	alive := make(chan struct{}) // closed when the response to a renewal has left the session some life
 	setAlive := sync.OnceFunc(func() { close(alive) })
 	// A server responds to the renewal of an expired lease only after it has revoked the lease, which
 	// may take half a second. On a shared stream other leases would wait behind it (Renew in
@@ -148,8 +148,8 @@ func (l *lease) keepAlive(ctx context.Context, status leaseStatus, began time.Ti
 			return err
 		}
 	}
-	// Once renewals are under way every third of a life, each answer may take longer than that. Only the
-	// first must come before the deadline. It may take as long as the answer about the lease did.
+	// Once renewals are in progress every third of a life, each response may take longer than that. Only the
+	// first must come before the deadline. It may take as long as the response about the lease did.
 	if time.Until(l.clock.until()) > took {
 		return nil
 	}
@@ -179,7 +179,7 @@ func (l *lease) isDouble(header *pb.ResponseHeader) bool {
 	return header.GetClusterId() == 0 && l.state.conn.LeaseReplaced()
 }
 
-// awaitAnswer makes a call for which NewSession waits, and explains if no server has answered in time. If ctx
+// awaitAnswer makes a call for which NewSession waits, and explains if no server has responded in time. If ctx
 // has ended, the caller returns the error of ctx instead.
 func awaitAnswer[R any](
 	ctx context.Context, l *lease, within time.Duration, what string, call func(context.Context, *retry.Caller) (R, error),

@@ -82,7 +82,7 @@ func (q queue) prefixes() []string {
 	return all
 }
 
-// key returns the participant's key. That of a session's handles is the same as in upstream's package, so that
+// key returns the participant's key. The key of a session's handles is the same as in upstream's package, so that
 // processes with either package exclude each other.
 func (q queue) key() string {
 	return q.prefix + q.rule.kind + hexID(q.session.id) + q.number
@@ -151,7 +151,7 @@ func (q queue) lockJoin() join {
 // rejects a transaction that compares an empty one.
 func (q queue) neverOwner() v3.Cmp {
 	if q.session == nil {
-		return v3.Compare(v3.CreateRevision(""), "=", 0) // like that of upstream's zero Mutex
+		return v3.Compare(v3.CreateRevision(""), "=", 0) // as for upstream's zero Mutex
 	}
 	return v3.Compare(v3.CreateRevision(q.key()), "<", 0)
 }

@@ -25,7 +25,7 @@ import (
 // All methods may be called from any goroutine, but the lock is for one of them: while a goroutine holds the lock by a
 // handle, the methods of that handle that acquire it in the same way return [ErrHeld] to others.
 type RWMutex struct {
-	ownership       // its queue is that of the writer
+	ownership       // with the queue of the writer
 	reader    queue // the same queue, for this handle as a reader
 }
 

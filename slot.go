@@ -89,7 +89,7 @@ func (s *slot) idle() bool {
 func (s *slot) grant(t ticket) *grant {
 	switch {
 	// There is only one key, so a newer ticket proves that t was deleted. A ticket that was only claimed proves
-	// nothing, because its revision may be that of another store.
+	// nothing, because its revision may come from another store.
 	case s.isDeleting(t) || s.granted != nil && s.granted.rev > t.rev && !s.granted.claimed:
 		return nil
 	case s.granted == nil || s.granted.rev != t.rev:

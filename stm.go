@@ -103,7 +103,7 @@ func (attempt) sealed() {}
 // newer values. So apply may run many times, and should have no effects other than those through its STM. It
 // runs on the caller's goroutine. If it panics or calls runtime.Goexit, nothing is committed.
 //
-// The response is that of the commit, with the responses to the writes in the order in which their keys were
+// It returns the commit's response, with the responses to the writes in the order in which their keys were
 // first written. A transaction that only reads needs no commit, except at [RepeatableReads] and with
 // [WithGuard]. Its response is successful and has the header of its reads.
 //

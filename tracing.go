@@ -45,7 +45,7 @@ func (t *tracing) openFailed(err error) {
 	}
 }
 
-// renewed reports that the renewal sent at this time was answered.
+// renewed reports that the renewal sent at this time was confirmed.
 func (t *tracing) renewed(sent, deadline time.Time) {
 	if t != nil && t.Renewed != nil {
 		e := SessionEvent{Lease: t.lease, RoundTrip: time.Since(sent), Left: time.Until(deadline)}
