@@ -122,10 +122,12 @@ func (a *acquisition) report(err error, release func()) {
 	panicked = false
 }
 
-// join sends the transaction of the join until the participant has a ticket. Its view has the ticket, and those ahead.
+// join sends the transaction of the join until the participant has a ticket. Its view has the
+// ticket, and those ahead.
 //
-// It returns [ErrLocked] if the join does not wait and others own. If no response has come, the view is empty,
-// because the slot remembers that a ticket may exist. After any other error the view has the ticket that exists.
+// It returns [ErrLocked] if the join does not wait and others own. If no response has come, the
+// view is empty, because the slot remembers that a ticket may exist. After any other error the view
+// has the ticket that exists.
 func (q queue) join(ctx context.Context, txn join) (v view, err error) {
 	for {
 		var found *mvccpb.KeyValue
@@ -158,7 +160,8 @@ func (q queue) join(ctx context.Context, txn join) (v view, err error) {
 	}
 }
 
-// joinOnce sends the transaction until a server responds. It also returns the participant's key if that existed.
+// joinOnce sends the transaction until a server responds. It also returns the participant's key if
+// that existed.
 func (q queue) joinOnce(ctx context.Context, txn join) (v view, found *mvccpb.KeyValue, err error) {
 	if q.batcher != nil && !txn.onlyIfFree {
 		return q.joinBatched(ctx, txn)
@@ -178,8 +181,9 @@ func (q queue) joinOnce(ctx context.Context, txn join) (v view, found *mvccpb.Ke
 	return v, found, nil
 }
 
-// resumeTicket continues with a ticket of the session that a join has found. It reads who is ahead, and gives the key
-// the value of the join. If the ticket is gone from any of its queues, it reports that the rest has to be deleted.
+// resumeTicket continues with a ticket of the session that a join has found. It reads who is ahead,
+// and gives the key the value of the join. If the ticket is gone from any of its queues, it reports
+// that the rest has to be deleted.
 func (q queue) resumeTicket(
 	ctx context.Context, txn join, v view, found *mvccpb.KeyValue,
 ) (_ view, deleting bool, err error) {
@@ -198,8 +202,8 @@ func (q queue) resumeTicket(
 	return v, false, err
 }
 
-// setValue gives the session's key the value. It overwrites only what it has read, so that a write that arrives
-// late does not undo a later one, for instance a proclamation.
+// setValue gives the session's key the value. It overwrites only what it has read, so that a write
+// that arrives late does not undo a later one, for instance a proclamation.
 func (q queue) setValue(ctx context.Context, v view, found *mvccpb.KeyValue, value string) (view, error) {
 	for l := q.lease(); string(found.Value) != value; {
 		resp, err := request(ctx, l, func(ctx context.Context) (*v3.TxnResponse, error) {

@@ -42,8 +42,8 @@ func NewBarrier(client *v3.Client, name string) *Barrier {
 // [ErrCommitUnknown], the barrier may be closed; Hold may be called again.
 func (b *Barrier) Hold(ctx context.Context) error { return b.hold(ctx) }
 
-// HoldWith is like Hold, but the barrier also opens when the session s ends, at the latest with its lease. It
-// panics if s is nil.
+// HoldWith is like Hold, but the barrier also opens when the session s ends, at the latest with its
+// lease. It panics if s is nil.
 func (b *Barrier) HoldWith(ctx context.Context, s *Session) error {
 	l := newQueue(s, b.key).lease()
 	err := b.hold(ctx, v3.WithLease(l.id))
@@ -70,10 +70,10 @@ func (b *Barrier) write(ctx context.Context, apply func(STM)) error {
 	return err
 }
 
-// Wait returns nil when the barrier is open. It retries after transient errors, and returns the error of ctx,
-// permanent errors of etcd, and [context.Canceled] if the client is closed. It sends one request, and starts a
-// watch if it has to wait. If the member that serves the watch stops responding, Wait may return up to a
-// minute late.
+// Wait returns nil when the barrier is open. It retries after transient errors, and returns the
+// error of ctx, permanent errors of etcd, and [context.Canceled] if the client is closed. It sends
+// one request, and starts a watch if it has to wait. If the member that serves the watch stops
+// responding, Wait may return up to a minute late.
 func (b *Barrier) Wait(ctx context.Context) error {
 	b.mustInit(ctx)
 	return readUntilAnswered(ctx, b.client, func(stm STM) error {
@@ -91,12 +91,13 @@ func (b *Barrier) mustInit(ctx context.Context) {
 	}
 }
 
-// DoubleBarrier lets n participants begin together and end together. Enter returns when n participants have
-// called it, and Leave when all of them have. Then the barrier can be used again. If more than n participants
-// call Enter, the first n begin, and the others wait for the next round.
+// DoubleBarrier lets n participants begin together and end together. Enter returns when n
+// participants have called it, and Leave when all of them have. Then the barrier can be used again.
+// If more than n participants call Enter, the first n begin, and the others wait for the next
+// round.
 //
-// Each participant has a session of its own. If the session ends before the round has begun, the participant
-// does not count. If it ends later, the others don't wait for the participant in Leave.
+// Each participant has a session of its own. If the session ends before the round has begun, the
+// participant does not count. If it ends later, the others don't wait for the participant in Leave.
 //
 // All participants must use the same name and the same n. Their keys are below the name + "/", where no
 // other keys are allowed. They are not compatible with etcd's recipes.
@@ -111,9 +112,10 @@ type DoubleBarrier struct {
 	round *round     // in which this handle takes part; nil: none
 }
 
-// round is one use of a double barrier. Every participant has a ticket, which is a key whose create revision
-// determines the order. The value of the key "ready" is the create revision of the last ticket in the round.
-// A participant is inside if its ticket exists and is not newer. Two participants, for example:
+// round is one use of a double barrier. Every participant has a ticket, which is a key whose create
+// revision determines the order. The value of the key "ready" is the create revision of the last
+// ticket in the round. A participant is inside if its ticket exists and is not newer. Two
+// participants, for example:
 //
 //	NAME/waiters/1f   created at 5   inside
 //	NAME/waiters/2a   created at 8   inside
@@ -128,8 +130,8 @@ type round struct {
 	deletions atomic.Int64 // calls that may have deleted the ticket
 }
 
-// NewDoubleBarrier returns a handle of the double barrier with the given name for n participants. It sends no
-// request. It panics if s is nil or n is less than one.
+// NewDoubleBarrier returns a handle of the double barrier with the given name for n participants.
+// It sends no request. It panics if s is nil or n is less than one.
 //
 // With 128 participants or more, a round may begin with a participant that gives up or dies at the same
 // moment, because the servers limit what a transaction compares (--max-txn-ops).
@@ -140,13 +142,13 @@ func NewDoubleBarrier(s *Session, name string, n int) *DoubleBarrier {
 	return &DoubleBarrier{queue: newQueue(s, name+"/waiters"), prefix: name + "/", n: n}
 }
 
-// Enter waits until n participants have called it. It returns [ErrHeld] if this handle takes part already:
-// from its last Enter until Leave has returned nil or [ErrSessionExpired]. Otherwise it fails as [Mutex.Lock]
-// does, and the participant does not count any more.
+// Enter waits until n participants have called it. It returns [ErrHeld] if this handle takes part
+// already: from its last Enter until Leave has returned nil or [ErrSessionExpired]. Otherwise it
+// fails as [Mutex.Lock] does, and the participant does not count any more.
 //
-// It costs the last participant three requests, and the others four requests and two watches, or more if others
-// write to the store at the same time or the previous round has not ended. If n is above 16, the last
-// participant needs one more.
+// It costs the last participant three requests, and the others four requests and two watches, or
+// more if others write to the store at the same time or the previous round has not ended. If n is
+// above 16, the last participant needs one more.
 func (d *DoubleBarrier) Enter(ctx context.Context) error {
 	checkContext(ctx)
 	if err := d.queue.checkLease(); err != nil {
@@ -180,7 +182,8 @@ func (d *DoubleBarrier) Enter(ctx context.Context) error {
 	return nil
 }
 
-// untilInside waits until the participant with the ticket is inside. It returns the last ticket of the round.
+// untilInside waits until the participant with the ticket is inside. It returns the last ticket of
+// the round.
 func (d *DoubleBarrier) untilInside(ctx context.Context, mine ticket) (last int64, err error) {
 	if d.large() && d.cameEarly(ctx, mine) {
 		return d.untilOpened(ctx, mine)
@@ -232,13 +235,14 @@ func (d *DoubleBarrier) readTickets(ctx context.Context, opts ...v3.OpOption) (*
 // errOccupied is how position asks its caller to wait for the end of the round in a large barrier.
 var errOccupied = errors.New("concurrency: the barrier is occupied")
 
-// position returns the last ticket of the latest round. If this participant has to begin the next round,
-// because it is the n-th and the barrier is empty, position also returns the conditions under which it may: no
-// other round has begun, and the first n participants still exist, this one first.
+// position returns the last ticket of the latest round. If this participant has to begin the next
+// round, because it is the n-th and the barrier is empty, position also returns the conditions
+// under which it may: no other round has begun, and the first n participants still exist, this one
+// first.
 //
-// A participant behind the n-th, or an n-th while others are inside, blocks until that changes. A participant
-// before the n-th stays there, because new participants are behind it. So it only has to wait until the n-th has
-// begun the round.
+// A participant behind the n-th, or an n-th while others are inside, blocks until that changes. A
+// participant before the n-th stays there, because new participants are behind it. So it only has
+// to wait until the n-th has begun the round.
 func (d *DoubleBarrier) position(stm STM, mine ticket) (last int64, conditions []v3.Cmp, err error) {
 	tickets, last := d.tickets(stm)
 	ahead := slices.Index(tickets, mine)
@@ -286,15 +290,16 @@ func (d *DoubleBarrier) untilOpened(ctx context.Context, mine ticket) (last int6
 	return last, err
 }
 
-// Leave waits until all participants inside have left or died. It returns nil at once if this handle is not
-// inside.
+// Leave waits until all participants inside have left or died. It returns nil at once if this
+// handle is not inside.
 //
-// If ctx is done, Leave returns its error, but the participant has left, and the others don't wait for it. Leave
-// may be called again to continue the wait. It returns [ErrSessionExpired] if the participant's key was gone,
-// because the others then assume that it has died. It also returns permanent errors of etcd.
+// If ctx is done, Leave returns its error, but the participant has left, and the others don't wait
+// for it. Leave may be called again to continue the wait. It returns [ErrSessionExpired] if the
+// participant's key was gone, because the others then assume that it has died. It also returns
+// permanent errors of etcd.
 //
-// It costs three requests, and a watch and at most one request for each participant that leaves later. If n is
-// above 16, the cost grows only with the logarithm of n.
+// It costs three requests, and a watch and at most one request for each participant that leaves
+// later. If n is above 16, the cost grows only with the logarithm of n.
 func (d *DoubleBarrier) Leave(ctx context.Context) error {
 	checkContext(ctx)
 	d.queue.lease()
@@ -320,8 +325,8 @@ func (d *DoubleBarrier) Leave(ctx context.Context) error {
 	return nil
 }
 
-// untilEmpty waits until the barrier is empty, and deletes the key of the round. A lock with the name of the
-// barrier would otherwise wait for this key forever.
+// untilEmpty waits until the barrier is empty, and deletes the key of the round. A lock with the
+// name of the barrier would otherwise wait for this key forever.
 func (d *DoubleBarrier) untilEmpty(ctx context.Context, r *round) error {
 	if d.large() {
 		if err := d.untilDeparted(ctx, r.last, ticket{}); err != nil {
@@ -432,8 +437,8 @@ func (d *DoubleBarrier) quit(r *round) {
 // ready is the key whose value is the last ticket of the latest round.
 func (d *DoubleBarrier) ready() string { return d.prefix + "ready" }
 
-// lastTicket returns the value of that key, or 0 if it is no ticket of this store: a ticket is older than the
-// key that names it.
+// lastTicket returns the value of that key, or 0 if it is no ticket of this store: a ticket is
+// older than the key that names it.
 func lastTicket(ready *mvccpb.KeyValue) int64 {
 	if ready == nil {
 		return 0
@@ -445,8 +450,9 @@ func lastTicket(ready *mvccpb.KeyValue) int64 {
 	return last
 }
 
-// tickets returns the tickets of all participants, the oldest first, and the last ticket of the latest round.
-// It reads them as one range, so that a transaction needs one watch to wait for a change.
+// tickets returns the tickets of all participants, the oldest first, and the last ticket of the
+// latest round. It reads them as one range, so that a transaction needs one watch to wait for a
+// change.
 func (d *DoubleBarrier) tickets(stm STM) (tickets []ticket, last int64) {
 	for _, kv := range stm.Range(d.prefix, v3.GetPrefixRangeEnd(d.prefix)) {
 		switch key := string(kv.Key); {
@@ -487,8 +493,8 @@ func (d *DoubleBarrier) writeIf(ctx context.Context, cmps []v3.Cmp, op v3.Op) (w
 	return err == nil && resp.Succeeded, err
 }
 
-// readUntilAnswered runs a transaction that writes nothing until it succeeds, apply returns an error or etcd
-// a permanent one, or ctx or the client ends.
+// readUntilAnswered runs a transaction that writes nothing until it succeeds, apply returns an
+// error or etcd a permanent one, or ctx or the client ends.
 func readUntilAnswered(ctx context.Context, client *v3.Client, apply func(STM) error, opts ...STMOption) error {
 	opts = append(opts, WithAbortContext(ctx))
 	for n := 0; ; n++ {

@@ -8,21 +8,22 @@ import (
 	"example.com/etcd/concurrency/internal/retry"
 )
 
-// A key that no handle wants blocks everybody behind it until the lease ends. Such a key can remain in three cases:
+// A key that no handle wants blocks everybody behind it until the lease ends. Such a key can remain
+// in three cases:
 //
 //   - An acquisition fails after its key was created, or a release fails. [queue.clean] deletes the key.
 //   - An acquisition ends before its join has a response, and the join is applied later. [lateJoins] finds the key.
 //   - A process ends, and another one continues with its lease. [queue.deleteInherited] deletes the key.
 
-// cleanUpWait is how long a call that has failed waits for its clean-up. It usually leaves no key behind when it
-// returns, and still returns within a second.
+// cleanUpWait is how long a call that has failed waits for its clean-up. It usually leaves no key
+// behind when it returns, and still returns within a second.
 const cleanUpWait = 500 * time.Millisecond
 
 // enter is called when an acquisition begins.
 func (a *acquisition) enter() { a.slots().enter(a.txn.key, !a.txn.onlyIfFree) }
 
-// exit is called when an acquisition with the ticket t has ended. It starts a clean-up if that is necessary, and waits for
-// it for a moment if the acquisition has failed.
+// exit is called when an acquisition with the ticket t has ended. It starts a clean-up if that is
+// necessary, and waits for it for a moment if the acquisition has failed.
 func (a *acquisition) exit(t ticket, err error) {
 	if !a.slots().exit(a.txn.key, !a.txn.onlyIfFree, err != nil && t != ticket{}) {
 		return
@@ -36,8 +37,9 @@ func (a *acquisition) exit(t ticket, err error) {
 	}
 }
 
-// clean deletes the ticket in the background if no handle wants it. It tries until it succeeds or the lease is lost. The
-// caller has counted the clean-up in the slot. The channel is closed after the first success.
+// clean deletes the ticket in the background if no handle wants it. It tries until it succeeds or
+// the lease is lost. The caller has counted the clean-up in the slot. The channel is closed after
+// the first success.
 func (q queue) clean(t ticket) <-chan struct{} {
 	l, cleaned := q.lease(), make(chan struct{})
 	ended := l.background(func(ctx context.Context) {
@@ -74,7 +76,8 @@ func (q queue) clean(t ticket) <-chan struct{} {
 	}
 }
 
-// cleanIfUnwanted is like clean, for a ticket that was just read. It returns nil if a handle wants the ticket.
+// cleanIfUnwanted is like clean, for a ticket that was just read. It returns nil if a handle wants
+// the ticket.
 func (q queue) cleanIfUnwanted(t ticket) (cleaned <-chan struct{}) {
 	if !q.slots().beginCleanupOf(t) {
 		return nil
@@ -82,7 +85,8 @@ func (q queue) cleanIfUnwanted(t ticket) (cleaned <-chan struct{}) {
 	return q.clean(t)
 }
 
-// deleteUnwanted deletes the ticket if no handle wants it. If the ticket has no revision, it reads the key first.
+// deleteUnwanted deletes the ticket if no handle wants it. If the ticket has no revision, it reads
+// the key first.
 func (q queue) deleteUnwanted(ctx context.Context, t ticket) (err error) {
 	inherited := false
 	if t.rev == 0 {

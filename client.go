@@ -16,8 +16,8 @@ import (
 	"example.com/etcd/concurrency/internal/weakmap"
 )
 
-// clientState is shared by the sessions and transactions of one client. It lives for as long as one of them
-// refers to it.
+// clientState is shared by the sessions and transactions of one client. It lives for as long as one
+// of them refers to it.
 type clientState struct {
 	renewals   *keepalive.Renewals
 	conn       *retry.Client
@@ -30,8 +30,8 @@ type clientState struct {
 	idle  *time.Timer // see keepStreams
 }
 
-// registry contains the state of each client. Its keys and values are weak, so it keeps neither alive. Weak
-// pointers to the same client are equal.
+// registry contains the state of each client. Its keys and values are weak, so it keeps neither
+// alive. Weak pointers to the same client are equal.
 var registry struct {
 	mu sync.Mutex // guards of; never held across a call
 	of weakmap.Map[weak.Pointer[v3.Client], clientState]
@@ -51,9 +51,9 @@ func stateOf(client *v3.Client) *clientState {
 	})
 }
 
-// slotsOf returns the slots of a lease, which are shared by all sessions on it, such as an orphaned session
-// and the one that resumes its election. Otherwise one of them would delete keys of the other as its own
-// leftovers.
+// slotsOf returns the slots of a lease, which are shared by all sessions on it, such as an orphaned
+// session and the one that resumes its election. Otherwise one of them would delete keys of the
+// other as its own leftovers.
 func (s *clientState) slotsOf(id v3.LeaseID) *slots {
 	s.mu.Lock()
 	defer s.mu.Unlock()

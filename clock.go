@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// clock keeps the deadline of a session, which lies the margin before the earliest expiry of its lease. The
-// servers count the TTL from a later moment than extend does, so the lease lives at least as long if all
-// clocks run at about the same rate.
+// clock keeps the deadline of a session, which lies the margin before the earliest expiry of its
+// lease. The servers count the TTL from a later moment than extend does, so the lease lives at
+// least as long if all clocks run at about the same rate.
 type clock struct {
 	ttl, margin time.Duration // ttl as granted
 
@@ -27,8 +27,9 @@ func (c *clock) start(expire func()) {
 	}
 }
 
-// extend moves the deadline after a renewal that was sent at the given time was confirmed. Once the session is
-// open, a deadline that has passed stays, because somebody may have seen that the session has ended.
+// extend moves the deadline after a renewal that was sent at the given time was confirmed. Once the
+// session is open, a deadline that has passed stays, because somebody may have seen that the
+// session has ended.
 func (c *clock) extend(sent time.Time, ttl time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -72,9 +73,9 @@ func (c *clock) until() time.Time {
 // left is the remaining life of the lease itself.
 func (c *clock) left() time.Duration { return time.Until(c.until()) + c.margin }
 
-// clockContext is a context whose Err checks the deadline first, and with it context.Cause. After a process
-// was paused, the timer that ends the context may not have run yet. Contexts derived from it end when the
-// timer has run.
+// clockContext is a context whose Err checks the deadline first, and with it context.Cause. After a
+// process was paused, the timer that ends the context may not have run yet. Contexts derived from
+// it end when the timer has run.
 type clockContext struct {
 	context.Context
 	check func()

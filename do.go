@@ -34,8 +34,9 @@ func (o *ownership) doWith(
 	return whileOwned(ctx, o.context(), o.released, release, work)
 }
 
-// whileOwned runs work with a context that is canceled with ctx and with owned. After work has returned, it ends that context
-// with the cause released, and then calls release with the cause for which owned had ended by then, or nil.
+// whileOwned runs work with a context that is canceled with ctx and with owned. After work has
+// returned, it ends that context with the cause released, and then calls release with the cause for
+// which owned had ended by then, or nil.
 func whileOwned(
 	ctx, owned context.Context, released error, release func(loss error) error, work func(context.Context) error,
 ) (err error) {
@@ -60,7 +61,8 @@ func whileOwned(
 	return work(inner)
 }
 
-// during returns a context derived from ctx whose Err also looks at owned, and ends the context with its cause.
+// during returns a context derived from ctx whose Err also looks at owned, and ends the context
+// with its cause.
 func during(ctx, owned context.Context) (*clockContext, context.CancelCauseFunc) {
 	inner, cancel := context.WithCancelCause(ctx)
 	return &clockContext{inner, func() {
@@ -98,8 +100,8 @@ func (o *ownership) releaseAfter(ctx context.Context, held *hold, loss error) er
 	return err
 }
 
-// lingering returns a context that is canceled shortly after ctx. A release is sent even if ctx is done, because others wait
-// for it.
+// lingering returns a context that is canceled shortly after ctx. A release is sent even if ctx is
+// done, because others wait for it.
 func lingering(ctx context.Context) (context.Context, context.CancelFunc) {
 	if ctx.Done() == nil {
 		return ctx, func() {}
@@ -112,7 +114,8 @@ func lingering(ctx context.Context) (context.Context, context.CancelFunc) {
 	}
 }
 
-// reserve begins a Do or Lead. It returns false if the handle owns already, or another one has not ended by unreserve.
+// reserve begins a Do or Lead. It returns false if the handle owns already, or another one has not
+// ended by unreserve.
 func (o *ownership) reserve() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()

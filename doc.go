@@ -21,15 +21,16 @@
 // They rest on two assumptions: etcd's transactions, revisions and leases do what they are documented to
 // do, and the clocks of this process and of the servers run at the same rate.
 //
-// Session. [Session.Done] closes, and [Session.Ctx] is canceled, before any other client can own what the lease
-// protects, whether or not a server can be reached. The deadline counts from the moment at which the last
-// confirmed renewal was sent, and the server cannot have started its own count earlier.
+// Session. [Session.Done] closes, and [Session.Ctx] is canceled, before any other client can own
+// what the lease protects, whether or not a server can be reached. The deadline counts from the
+// moment at which the last confirmed renewal was sent, and the server cannot have started its own
+// count earlier.
 //
-// Locks and elections. At most one session owns a [Mutex] or leads an [Election] at a time, first come,
-// first served. Create revisions follow the order of commits, so nobody can join ahead of an existing key:
-// a session owns the lock as soon as its key is the oldest. The contexts of [Mutex.Ctx], [Mutex.Do] and
-// [Held.Ctx] end with the ownership: when the key is deleted, as
-// soon as the server reports it, and at the session's deadline otherwise.
+// Locks and elections. At most one session owns a [Mutex] or leads an [Election] at a time, first
+// come, first served. Create revisions follow the order of commits, so nobody can join ahead of an
+// existing key: a session owns the lock as soon as its key is the oldest. The contexts of
+// [Mutex.Ctx], [Mutex.Do] and [Held.Ctx] end with the ownership: when the key is deleted, as soon
+// as the server reports it, and at the session's deadline otherwise.
 //
 // Transactions. [SerializableSnapshot] and [Serializable] are strictly serializable in what they read,
 // ranges included. Every attempt sees one revision, and its first read is linearizable.
@@ -53,13 +54,13 @@
 //
 // # Failures
 //
-// Lost connections and responses, elections among the servers, compactions and members that stop responding
-// on an open connection are transient. Waiting calls retry after them, and return within a second when their
-// context is done. A request without a response may have left a key behind; it is deleted in the background,
-// and no key outlives its lease.
+// Lost connections and responses, elections among the servers, compactions and members that stop
+// responding on an open connection are transient. Waiting calls retry after them, and return within
+// a second when their context is done. A request without a response may have left a key behind; it
+// is deleted in the background, and no key outlives its lease.
 //
-// Requests that are not idempotent are never retried: [Election.Proclaim], and the commit of a transaction
-// that writes. If such a commit gets no response, the error wraps [ErrCommitUnknown].
+// Requests that are not idempotent are never retried: [Election.Proclaim], and the commit of a
+// transaction that writes. If such a commit gets no response, the error wraps [ErrCommitUnknown].
 //
 // When a call returns [ErrSessionExpired] or rpctypes.ErrLeaseNotFound, look at Session.Ctx. If it has
 // ended, open a new session. If not, only the key was deleted, and the call can be retried. Locks does
@@ -71,8 +72,8 @@
 //
 // # Goroutines
 //
-// All methods may be called from any goroutine, except those of an [STM], which belong to the goroutine of
-// its function. The package logs nothing; see [Trace]. Nothing is left running when [Session.Close] has
-// returned, or when a loop over leaders has ended, except an idle stream that saves the next call a login.
-// Closing the client ends that too.
+// All methods may be called from any goroutine, except those of an [STM], which belong to the
+// goroutine of its function. The package logs nothing; see [Trace]. Nothing is left running when
+// [Session.Close] has returned, or when a loop over leaders has ended, except an idle stream that
+// saves the next call a login. Closing the client ends that too.
 package concurrency

@@ -10,8 +10,8 @@ import (
 	v3 "go.etcd.io/etcd/client/v3"
 )
 
-// Election is a session's candidacy in an election. Candidates lead in the order in which they joined, and
-// everybody can see the leader's value.
+// Election is a session's candidacy in an election. Candidates lead in the order in which they
+// joined, and everybody can see the leader's value.
 //
 // All methods may be called from any goroutine. The zero Election does not lead and can't campaign.
 type Election struct {
@@ -34,10 +34,10 @@ func NewElection(s *Session, pfx string) *Election {
 	return &Election{ownership: ownership{queue: newQueue(s, pfx), released: ErrElectionNotLeader}}
 }
 
-// ResumeElection returns a handle that leads already, for example in a process that was restarted and kept
-// its lease with [WithLease]. leaderKey and leaderRev are what [Election.Key] and [Election.Rev] returned
-// before. The next [Election.Proclaim] shows whether they still lead. With an empty key or a revision of
-// zero, the handle does not lead.
+// ResumeElection returns a handle that leads already, for example in a process that was restarted
+// and kept its lease with [WithLease]. leaderKey and leaderRev are what [Election.Key] and
+// [Election.Rev] returned before. The next [Election.Proclaim] shows whether they still lead. With
+// an empty key or a revision of zero, the handle does not lead.
 //
 // pfx is the name that was passed to [NewElection], or the name with a "/" added, which etcd's package
 // requires. ResumeElection makes no request. It panics if s is nil.
@@ -50,14 +50,15 @@ func ResumeElection(s *Session, pfx string, leaderKey string, leaderRev int64) *
 	return e
 }
 
-// Campaign makes the session a candidate with the value val and waits until it leads. A session that leads
-// or waits already keeps its position, and its value becomes val.
+// Campaign makes the session a candidate with the value val and waits until it leads. A session
+// that leads or waits already keeps its position, and its value becomes val.
 //
-// Campaign returns the same errors as [Mutex.Lock]. If it fails, the session is no longer a candidate, unless
-// it was the leader. If it returns nil, the session led at the revision of [Election.Header].
+// Campaign returns the same errors as [Mutex.Lock]. If it fails, the session is no longer a
+// candidate, unless it was the leader. If it returns nil, the session led at the revision of
+// [Election.Header].
 //
-// Without other candidates it makes one request. Waiting costs the same as for a lock, and replacing the value
-// costs one more request.
+// Without other candidates it makes one request. Waiting costs the same as for a lock, and
+// replacing the value costs one more request.
 func (e *Election) Campaign(ctx context.Context, val string) error {
 	_, err := e.campaign(ctx, val, true)
 	return err
@@ -135,9 +136,9 @@ func (e *Election) awaitVictory(ctx context.Context) error {
 	}
 }
 
-// Proclaim replaces the leader's value, in one request. It returns [ErrElectionNotLeader] if this handle does not
-// lead. Otherwise it may return ctx.Err() or an error from etcd.
-// Proclaim is not retried, and after an error the value may have been replaced.
+// Proclaim replaces the leader's value, in one request. It returns [ErrElectionNotLeader] if this
+// handle does not lead. Otherwise it may return ctx.Err() or an error from etcd. Proclaim is not
+// retried, and after an error the value may have been replaced.
 func (e *Election) Proclaim(ctx context.Context, val string) error {
 	checkContext(ctx)
 	if err := e.awaitVictory(ctx); err != nil {
@@ -214,8 +215,8 @@ func (e *Election) Header() *pb.ResponseHeader {
 // [Mutex.IsOwner].
 func (e *Election) IsLeader() v3.Cmp { return e.isOwner() }
 
-// Ctx returns a context that is canceled with the leadership, as [Mutex.Ctx] does for a lock. After Resign its cause
-// is [ErrElectionNotLeader].
+// Ctx returns a context that is canceled with the leadership, as [Mutex.Ctx] does for a lock. After
+// Resign its cause is [ErrElectionNotLeader].
 func (e *Election) Ctx() context.Context { return e.context() }
 
 // Session returns the session of the candidacy, for example to check its deadline, which also ends the
@@ -225,14 +226,14 @@ func (e *Election) Session() *Session {
 	return e.queue.session
 }
 
-// Lead campaigns with value, calls work with a context that is canceled with ctx and with the leadership, and resigns
-// after work has returned. For errors and panics see [Mutex.Do].
+// Lead campaigns with value, calls work with a context that is canceled with ctx and with the
+// leadership, and resigns after work has returned. For errors and panics see [Mutex.Do].
 func (e *Election) Lead(ctx context.Context, value string, work func(context.Context) error) error {
 	return e.doWith(ctx, func(ctx context.Context) (*hold, error) { return e.campaign(ctx, value, false) }, work)
 }
 
-// note keeps the header of a response about led, unless the handle leads by a newer ticket. The context of the
-// leadership watches the key from that revision on.
+// note keeps the header of a response about led, unless the handle leads by a newer ticket. The
+// context of the leadership watches the key from that revision on.
 func (e *Election) note(led *hold, header *pb.ResponseHeader) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

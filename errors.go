@@ -103,8 +103,9 @@ var (
 // errLeaseExpired matches both errors with which functions report an expired session.
 var errLeaseExpired = fmt.Errorf("%w: %w", ErrSessionExpired, rpctypes.ErrLeaseNotFound)
 
-// leaseExpired returns err, or errLeaseExpired if err is rpctypes.ErrLeaseNotFound. Functions that upstream
-// does not have pass the errors of joining a queue through it. Those that upstream has return them bare.
+// leaseExpired returns err, or errLeaseExpired if err is rpctypes.ErrLeaseNotFound. Functions that
+// upstream does not have pass the errors of joining a queue through it. Those that upstream has
+// return them bare.
 func leaseExpired(err error) error {
 	if err == rpctypes.ErrLeaseNotFound {
 		return errLeaseExpired
@@ -112,8 +113,8 @@ func leaseExpired(err error) error {
 	return err
 }
 
-// noAnswer is the error of NewSession when no server has responded. It wraps cause and the last error of a
-// call, if there is one.
+// noAnswer is the error of NewSession when no server has responded. It wraps cause and the last
+// error of a call, if there is one.
 func noAnswer(client *v3.Client, waited time.Duration, what string, cause, last error) error {
 	state := "without a connection"
 	if conn := client.ActiveConnection(); conn != nil {
@@ -135,8 +136,9 @@ func isLoss(err, cause error) bool {
 	return errors.Is(err, cause) || errors.Is(err, ErrSessionExpired) && errors.Is(cause, ErrSessionExpired)
 }
 
-// joinErrors returns an error that matches all errs and has their texts in one line. Errors that another one includes
-// are left out. A single error is returned as it is, because programs compare it with ==.
+// joinErrors returns an error that matches all errs and has their texts in one line. Errors that
+// another one includes are left out. A single error is returned as it is, because programs compare
+// it with ==.
 func joinErrors(errs ...error) error {
 	var all joinedErrors
 	for _, err := range errs {

@@ -19,9 +19,9 @@ func (q queue) mayInherit(v view) bool {
 		slices.ContainsFunc(v.ahead, ofLease)
 }
 
-// deleteInherited deletes the keys that a former process has left to the lease in this queue, and reports whether there
-// were any. They would remain, because the session keeps their lease alive. A Mutex continues with its own key, which is
-// the same in all processes.
+// deleteInherited deletes the keys that a former process has left to the lease in this queue, and
+// reports whether there were any. They would remain, because the session keeps their lease alive. A
+// Mutex continues with its own key, which is the same in all processes.
 func (q queue) deleteInherited(ctx context.Context) (deleted bool) {
 	l, id := q.lease(), hexID(q.session.id)
 	var names []string
@@ -62,8 +62,8 @@ func (q queue) deleteInherited(ctx context.Context) (deleted bool) {
 	return deleted
 }
 
-// inUse reports whether a handle of this process uses the key, on any open client. The keys of a MultiMutex have one
-// slot and the same number.
+// inUse reports whether a handle of this process uses the key, on any open client. The keys of a
+// MultiMutex have one slot and the same number.
 func inUse(id v3.LeaseID, key, number string) bool {
 	registry.mu.Lock()
 	defer registry.mu.Unlock()

@@ -22,8 +22,8 @@ type Line struct {
 	Participants []Participant // the oldest first
 }
 
-// Participant is one key in the queue of a lock or an election. Do not compare participants with ==, because
-// later versions may add fields that can't be compared.
+// Participant is one key in the queue of a lock or an election. Do not compare participants with
+// ==, because later versions may add fields that can't be compared.
 type Participant struct {
 	Key   string
 	Rev   int64 // the key's create revision and fencing token; other locks may have the same one
@@ -64,15 +64,16 @@ type InspectOption func(*inspection)
 
 type inspection struct{ leases bool }
 
-// WithLeases makes [Inspect] also read the TTL of each lease and what is left of it, with one request per lease.
+// WithLeases makes [Inspect] also read the TTL of each lease and what is left of it, with one
+// request per lease.
 //
-// A session renews its lease after a third of the TTL. If much less than two thirds are left, its process has
-// ended or can't reach the servers.
+// A session renews its lease after a third of the TTL. If much less than two thirds are left, its
+// process has ended or can't reach the servers.
 func WithLeases() InspectOption { return func(i *inspection) { i.leases = true } }
 
-// Inspect returns who holds the lock or leads the election with that name, and who waits, in order. It only
-// reads, and needs no session. Goroutines that wait for another goroutine of the same [Locks] or
-// [LocalMutex] have no key yet and are not included.
+// Inspect returns who holds the lock or leads the election with that name, and who waits, in order.
+// It only reads, and needs no session. Goroutines that wait for another goroutine of the same
+// [Locks] or [LocalMutex] have no key yet and are not included.
 //
 // etcd does not store when a lock was acquired. Programs can put the time into the value; see
 // [WithIdentity].
@@ -248,8 +249,8 @@ func participants(prefix string, kvs []*mvccpb.KeyValue) []Participant {
 	return all
 }
 
-// kindOf returns the kind of the key with that name and lease. The name of a participant's key contains the
-// lease.
+// kindOf returns the kind of the key with that name and lease. The name of a participant's key
+// contains the lease.
 func kindOf(name string, lease v3.LeaseID) ParticipantKind {
 	id := hexID(lease)
 	switch {

@@ -14,12 +14,13 @@ import (
 	"example.com/etcd/concurrency/internal/watch"
 )
 
-// ticket is a key with its create revision. If the key is deleted and put again, that is another ticket. The
-// zero value means that there is no ticket.
+// ticket is a key with its create revision. If the key is deleted and put again, that is another
+// ticket. The zero value means that there is no ticket.
 //
-// etcd assigns revisions in the order of commits and never twice. The ticket with the smallest one under a
-// prefix is the head of the queue and owns what the prefix names. New tickets are always behind the existing
-// ones. So if one read shows a ticket and none ahead of it, that ticket owns until it is deleted.
+// etcd assigns revisions in the order of commits and never twice. The ticket with the smallest one
+// under a prefix is the head of the queue and owns what the prefix names. New tickets are always
+// behind the existing ones. So if one read shows a ticket and none ahead of it, that ticket owns
+// until it is deleted.
 type ticket struct {
 	key string
 	rev int64 // create revision; 0 if it is not known yet
@@ -41,8 +42,9 @@ func (t ticket) among(kvs []*mvccpb.KeyValue) bool {
 	return slices.ContainsFunc(kvs, func(kv *mvccpb.KeyValue) bool { return ticketOf(kv) == t })
 }
 
-// rule decides when a ticket owns: when all tickets ahead are of the rule's kind, and fewer than the limit. Any other
-// ticket, also one that this package has not created, excludes those behind it.
+// rule decides when a ticket owns: when all tickets ahead are of the rule's kind, and fewer than
+// the limit. Any other ticket, also one that this package has not created, excludes those behind
+// it.
 //
 // The zero value is an exclusive lock.
 type rule struct {
@@ -51,12 +53,12 @@ type rule struct {
 	multi bool   // the ticket waits in several queues, and owns in all of them at once
 }
 
-// readers is the rule for readers. The keys of a kind sort behind those of exclusive locks, which begin with a
-// hexadecimal lease ID.
+// readers is the rule for readers. The keys of a kind sort behind those of exclusive locks, which
+// begin with a hexadecimal lease ID.
 var readers = rule{kind: "~r/"}
 
-// permits is the rule for the permits of a semaphore, n at once. The bound prevents overflows. No server has
-// room for so many keys.
+// permits is the rule for the permits of a semaphore, n at once. The bound prevents overflows. No
+// server has room for so many keys.
 func permits(n int) rule { return rule{kind: "~p/", limit: min(n, math.MaxInt32/4)} }
 
 // blocks reports whether a ticket does not own because of the tickets ahead, as far as they are known.
@@ -78,13 +80,13 @@ const (
 	nearHead = 2
 )
 
-// followsQueue reports whether one watch of the queue can prove that a ticket owns. It can't prove that
-// several queues are free at once. Nor can one watch deliver the deletions of the writers ahead of a reader, and
-// of the reader's own key, without those of all other readers.
+// followsQueue reports whether one watch of the queue can prove that a ticket owns. It can't prove
+// that several queues are free at once. Nor can one watch deliver the deletions of the writers
+// ahead of a reader, and of the reader's own key, without those of all other readers.
 func (r rule) followsQueue() bool { return !r.multi && r.includesOwnKey() }
 
-// relevant returns what has to be read of the queue under the prefix to know what blocks a ticket. ownKeys is
-// how many keys of the ticket itself are in that queue.
+// relevant returns what has to be read of the queue under the prefix to know what blocks a ticket.
+// ownKeys is how many keys of the ticket itself are in that queue.
 func (r rule) relevant(prefix string, ownKeys int) []keyRange {
 	end, newest := v3.GetPrefixRangeEnd(prefix), 1
 	if r.followsQueue() {
@@ -167,8 +169,8 @@ func keysOf(responses []*pb.ResponseOp) (read [][]*mvccpb.KeyValue) {
 	return read
 }
 
-// view is what a participant knows of its ticket and those ahead at one revision, from a call and the events of
-// a watch since.
+// view is what a participant knows of its ticket and those ahead at one revision, from a call and
+// the events of a watch since.
 type view struct {
 	rule     rule
 	prefix   string
@@ -222,13 +224,14 @@ func (v *view) toWatch() ticket {
 	return v.ahead[min(nearHead, len(v.ahead)-1)]
 }
 
-// apply updates the view with a response of a watch for deletions in the queue. It reports whether mine is gone, and whether
-// the view is stale, so that the queue has to be read.
+// apply updates the view with a response of a watch for deletions in the queue. It reports whether
+// mine is gone, and whether the view is stale, so that the queue has to be read.
 //
-// If the view has all tickets ahead, no read is needed to know that mine owns. etcd guarantees that a watch
-// delivers all events since it began, in order, and the events of one revision together (etcd's documentation,
-// KV API guarantees, Watch APIs). New tickets are behind mine. So when enough tickets ahead were deleted for the
-// rule, and mine was not, mine owned at the revision of the last of these events.
+// If the view has all tickets ahead, no read is needed to know that mine owns. etcd guarantees that
+// a watch delivers all events since it began, in order, and the events of one revision together
+// (etcd's documentation, KV API guarantees, Watch APIs). New tickets are behind mine. So when
+// enough tickets ahead were deleted for the rule, and mine was not, mine owned at the revision of
+// the last of these events.
 //
 // There is no gap between the view and the watch in any of these cases:
 //

@@ -7,9 +7,10 @@ import (
 	"time"
 )
 
-// lateJoins are the joins of a session that have got no response in time. A server may still carry them out, if it is slow,
-// or was stopped or cut off. So their keys are read after 100 ms, 200 ms, 400 ms and so on, and a key that no handle
-// wants exists for about as long as its join was late. One sweep reads the keys of all joins that are due.
+// lateJoins are the joins of a session that have got no response in time. A server may still carry
+// them out, if it is slow, or was stopped or cut off. So their keys are read after 100 ms, 200 ms,
+// 400 ms and so on, and a key that no handle wants exists for about as long as its join was late.
+// One sweep reads the keys of all joins that are due.
 type lateJoins struct {
 	mu       sync.Mutex // guards the fields below; never held across a request
 	of       map[string]lateJoin

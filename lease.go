@@ -17,8 +17,8 @@ import (
 
 // lease is a lease that a session keeps alive. All copies of a Session share it.
 //
-// Code that uses a lease calls loss before an acquisition and after a failed call. Work that continues after
-// such a call has returned runs with background.
+// Code that uses a lease calls loss before an acquisition and after a failed call. Work that
+// continues after such a call has returned runs with background.
 type lease struct {
 	client *v3.Client
 	id     v3.LeaseID
@@ -62,8 +62,9 @@ type sessionState struct {
 	setLost context.CancelCauseFunc
 }
 
-// endReason is a way in which a session ends. In each of them, first Ctx ends, then Done is closed, and the
-// lease is not renewed any more. The first one determines the cause of Ctx. A later one may still end lost.
+// endReason is a way in which a session ends. In each of them, first Ctx ends, then Done is closed,
+// and the lease is not renewed any more. The first one determines the cause of Ctx. A later one may
+// still end lost.
 //
 //	what happens                 cause of Ctx       lost      Close after that
 //	Orphan, client.Lease.Close   context.Canceled   lives on  revokes
@@ -126,8 +127,8 @@ func (l *lease) finish(e endReason) {
 	}
 }
 
-// expire ends the session if the deadline has passed or the client was closed. It makes no call and does not
-// block.
+// expire ends the session if the deadline has passed or the client was closed. It makes no call and
+// does not block.
 func (l *lease) expire() {
 	switch {
 	// The end of the client is checked first, because it is no loss.
@@ -138,9 +139,9 @@ func (l *lease) expire() {
 	}
 }
 
-// use lets the end of the client end the session, until unuse. The client's context holds a reference to the
-// lease for that, so it must not last longer than necessary: etcd's own services open a session for each
-// call, orphan it and forget it.
+// use lets the end of the client end the session, until unuse. The client's context holds a
+// reference to the lease for that, so it must not last longer than necessary: etcd's own services
+// open a session for each call, orphan it and forget it.
 func (l *lease) use() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -167,9 +168,9 @@ func (l *lease) leaseNotFound() {
 	l.finish(leaseGone)
 }
 
-// loss returns the error with which calls fail because the lease can't be used any more, or nil. It looks at
-// the clock, because a timer may be late. Once it has returned an error, later responses to renewals don't
-// change that.
+// loss returns the error with which calls fail because the lease can't be used any more, or nil. It
+// looks at the clock, because a timer may be late. Once it has returned an error, later responses
+// to renewals don't change that.
 func (l *lease) loss() error {
 	l.expire()
 	switch {
@@ -202,12 +203,12 @@ func (l *lease) watch(ctx context.Context, key string, from int64, opts ...v3.Op
 // one minute.
 func (l *lease) patience() time.Duration { return min(l.clock.ttl, defaultPatience) }
 
-// life is how long the session lives after a renewal. It has a minimum, so that a margin that leaves next to
-// nothing does not flood the servers with renewals.
+// life is how long the session lives after a renewal. It has a minimum, so that a margin that
+// leaves next to nothing does not flood the servers with renewals.
 func (l *lease) life() time.Duration { return max(l.clock.ttl-l.clock.margin, keepalive.MinPause) }
 
-// revoke ends everything that runs on the lease and revokes it. ctx bounds only the revocation, because what
-// runs ends by itself.
+// revoke ends everything that runs on the lease and revokes it. ctx bounds only the revocation,
+// because what runs ends by itself.
 func (l *lease) revoke(ctx context.Context) error {
 	defer l.trace.wait() // no hook is called after Close
 	l.mu.Lock()
@@ -246,11 +247,11 @@ func (l *lease) revoke(ctx context.Context) error {
 	return err
 }
 
-// background runs work on a goroutine for which [Session.Close] waits, and closes the channel when work has
-// returned. After Close it only closes the channel.
+// background runs work on a goroutine for which [Session.Close] waits, and closes the channel when
+// work has returned. After Close it only closes the channel.
 //
-// The context of work is canceled only when the session or the client is closed, because keys that are left behind block others
-// for as long as the lease lives.
+// The context of work is canceled only when the session or the client is closed, because keys that
+// are left behind block others for as long as the lease lives.
 func (l *lease) background(work func(ctx context.Context)) <-chan struct{} {
 	done := make(chan struct{})
 	l.mu.Lock()

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// localQueue contains the goroutines of a session that want one lock. Only the one whose turn it is waits for the lock
-// in etcd, holds it, or releases it.
+// localQueue contains the goroutines of a session that want one lock. Only the one whose turn it is
+// waits for the lock in etcd, holds it, or releases it.
 //
 // Its mutex is locked before those of an ownership, the slots and the lease.
 type localQueue struct {
@@ -34,8 +34,9 @@ type turn struct {
 	end      context.CancelCauseFunc // nil if nobody has asked for ctx
 }
 
-// A session keeps a lock for keepFactor times the duration of a release, and for maxKeep at most. So releases take a
-// small part of the time, and other sessions wait little longer than for a Mutex.
+// A session keeps a lock for keepFactor times the duration of a release, and for maxKeep at most.
+// So releases take a small part of the time, and other sessions wait little longer than for a
+// Mutex.
 const (
 	keepFactor = 20
 	maxKeep    = time.Second
@@ -52,8 +53,8 @@ func (q *localQueue) tryBegin(t *turn) bool {
 	return true
 }
 
-// begin makes t the current turn, or reports that it has to wait. Then it has entered the slot, and the caller has to
-// exit from it.
+// begin makes t the current turn, or reports that it has to wait. Then it has entered the slot, and
+// the caller has to exit from it.
 func (q *localQueue) begin(t *turn) (waits bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -96,8 +97,8 @@ func (q *localQueue) await(ctx context.Context, t *turn) (err error) {
 	return err
 }
 
-// finish ends the ownership of t, and reports whether it has not ended before. It passes the lock on to the next
-// goroutine, or returns what the caller has to release. It makes no request.
+// finish ends the ownership of t, and reports whether it has not ended before. It passes the lock
+// on to the next goroutine, or returns what the caller has to release. It makes no request.
 func (q *localQueue) finish(ctx context.Context, t *turn) (held *hold, ended bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -177,9 +178,9 @@ func (q *localQueue) context(t *turn) context.Context {
 	return t.ctx
 }
 
-// canPassOn reports whether the lock that o owns by held may be passed on to a goroutine with the handle next. That
-// handle must be of the same session, and the ownership must last as far as this process knows. Nobody knows when the
-// lease of an orphaned session ends.
+// canPassOn reports whether the lock that o owns by held may be passed on to a goroutine with the
+// handle next. That handle must be of the same session, and the ownership must last as far as this
+// process knows. Nobody knows when the lease of an orphaned session ends.
 func (o *ownership) canPassOn(held *hold, next *Mutex) bool {
 	o.mu.Lock()
 	ctx, unwatched := o.ctx, o.owned != nil && !o.owned.watched.Load()

@@ -6,14 +6,16 @@ import (
 	"sync"
 )
 
-// NewLocker returns the lock that pfx names as a [sync.Locker]. It is a [LocalMutex]: it excludes other sessions, and
-// the goroutines of this session, whether they share the Locker or have one each.
+// NewLocker returns the lock that pfx names as a [sync.Locker]. It is a [LocalMutex]: it excludes
+// other sessions, and the goroutines of this session, whether they share the Locker or have one
+// each.
 //
-// A [sync.Locker] has no errors to return, so its methods panic. The panic's value is an error whose text begins with
-// "concurrency: ", and which wraps what [LocalMutex.Lock] or [LocalMutex.Unlock] returned. Lock panics when the session
-// has expired or the client is closed. Unlock panics when the Locker is not locked or the client is closed. After a
-// panic, other goroutines can still take the lock. If the lock is lost while it is locked, only [Session.Done] reports
-// it. NewLocker panics if s is nil.
+// A [sync.Locker] has no errors to return, so its methods panic. The panic's value is an error
+// whose text begins with "concurrency: ", and which wraps what [LocalMutex.Lock] or
+// [LocalMutex.Unlock] returned. Lock panics when the session has expired or the client is closed.
+// Unlock panics when the Locker is not locked or the client is closed. After a panic, other
+// goroutines can still take the lock. If the lock is lost while it is locked, only [Session.Done]
+// reports it. NewLocker panics if s is nil.
 func NewLocker(s *Session, pfx string) sync.Locker { return locker{NewLocalMutex(s, pfx)} }
 
 type locker struct{ local *LocalMutex }

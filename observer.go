@@ -79,10 +79,9 @@ func LeadersOf(ctx context.Context, client *v3.Client, name string) iter.Seq2[Le
 	return observerOf(ctx, client, name).leaders(ctx)
 }
 
-// LeaderOf returns the leader of the election with that name, in one request. It needs no session. It
-// returns [ErrElectionNoLeader] if there is no leader. Otherwise it fails with ctx.Err() or the error from etcd.
-// It panics if
-// client is nil.
+// LeaderOf returns the leader of the election with that name, in one request. It needs no session.
+// It returns [ErrElectionNoLeader] if there is no leader. Otherwise it fails with ctx.Err() or the
+// error from etcd. It panics if client is nil.
 func LeaderOf(ctx context.Context, client *v3.Client, name string) (Leader, error) {
 	resp, err := observerOf(ctx, client, name).leader(ctx)
 	if err != nil {

@@ -74,8 +74,8 @@ func openLease(ctx context.Context, client *v3.Client, o sessionOptions, trace *
 	return l, nil
 }
 
-// open has a lease granted, or takes over the given one, and starts its renewals. If that fails, it revokes
-// only a lease that was granted.
+// open has a lease granted, or takes over the given one, and starts its renewals. If that fails, it
+// revokes only a lease that was granted.
 func (l *lease) open(ctx context.Context, ttl int64, asked time.Duration) error {
 	began, given := time.Now(), l.id != v3.NoLease
 	what, obtain := "reported on the lease", l.adopt
@@ -179,8 +179,8 @@ func (l *lease) isDouble(header *pb.ResponseHeader) bool {
 	return header.GetClusterId() == 0 && l.state.conn.LeaseReplaced()
 }
 
-// awaitAnswer makes a call for which NewSession waits, and explains if no server has responded in time. If ctx
-// has ended, the caller returns the error of ctx instead.
+// awaitAnswer makes a call for which NewSession waits, and explains if no server has responded in
+// time. If ctx has ended, the caller returns the error of ctx instead.
 func awaitAnswer[R any](
 	ctx context.Context, l *lease, within time.Duration, what string, call func(context.Context, *retry.Caller) (R, error),
 ) (R, error) {
@@ -240,9 +240,10 @@ func (l *lease) adopt(ctx context.Context, caller *retry.Caller) (leaseStatus, e
 	return got, err
 }
 
-// revision returns a revision of the store that is at least that of the newest key on the lease. The header
-// of TimeToLive is not enough, because the member may not have applied the newest writes yet. The nested
-// transaction is empty, so it changes nothing and needs no permission, but goes through the log like a write.
+// revision returns a revision of the store that is at least that of the newest key on the lease.
+// The header of TimeToLive is not enough, because the member may not have applied the newest writes
+// yet. The nested transaction is empty, so it changes nothing and needs no permission, but goes
+// through the log like a write.
 func (l *lease) revision(ctx context.Context, caller *retry.Caller) (int64, error) {
 	resp, err := retry.Call(ctx, caller, func(ctx context.Context) (*v3.TxnResponse, error) {
 		return l.state.conn.KV().Txn(ctx).Then(v3.OpTxn(nil, nil, nil)).Commit()
@@ -283,7 +284,8 @@ func (l *lease) timeToLive(ctx context.Context) (leaseStatus, error) {
 	return leaseStatus{id: l.id, ttl: ttl, expiry: sent.Add(left), fromDouble: l.isDouble(resp.ResponseHeader)}, nil
 }
 
-// revokeUnused revokes a lease that was granted in vain. If that fails, the lease expires. It has no keys.
+// revokeUnused revokes a lease that was granted in vain. If that fails, the lease expires. It has
+// no keys.
 func (l *lease) revokeUnused() {
 	// The caller's context may have ended.
 	ctx, cancel := context.WithTimeout(l.client.Ctx(), time.Second)

@@ -10,8 +10,8 @@ import (
 	v3 "go.etcd.io/etcd/client/v3"
 )
 
-// ownership is what the handles of locks and elections have in common: what a handle holds, and the context that is canceled
-// with it. The rules for several handles of one session are in [slot].
+// ownership is what the handles of locks and elections have in common: what a handle holds, and the
+// context that is canceled with it. The rules for several handles of one session are in [slot].
 type ownership struct {
 	queue     queue
 	released  error // the cause of the context after a release

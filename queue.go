@@ -16,11 +16,11 @@ import (
 	"example.com/etcd/concurrency/internal/batch"
 )
 
-// queue is the queue under a prefix as one participant uses it, with the calls of the participant. key.go decides
-// what the responses mean, and slot.go which handle may own or delete a ticket.
+// queue is the queue under a prefix as one participant uses it, with the calls of the participant.
+// key.go decides what the responses mean, and slot.go which handle may own or delete a ticket.
 //
-// All handles of a session are one participant, unless the participant has a number. A [MultiMutex] waits in several
-// queues and has to own in all of them at once.
+// All handles of a session are one participant, unless the participant has a number. A [MultiMutex]
+// waits in several queues and has to own in all of them at once.
 type queue struct {
 	session *Session
 	prefix  string
@@ -82,8 +82,8 @@ func (q queue) prefixes() []string {
 	return all
 }
 
-// key returns the participant's key. The key of a session's handles is the same as in upstream's package, so that
-// processes with either package exclude each other.
+// key returns the participant's key. The key of a session's handles is the same as in upstream's
+// package, so that processes with either package exclude each other.
 func (q queue) key() string {
 	return q.prefix + q.rule.kind + hexID(q.session.id) + q.number
 }
@@ -97,7 +97,8 @@ func (q queue) keys(key string) []string {
 	return all
 }
 
-// tickets returns those in all queues that belong to t. One transaction puts them, so they have one revision.
+// tickets returns those in all queues that belong to t. One transaction puts them, so they have one
+// revision.
 func (q queue) tickets(t ticket) (all []ticket) {
 	for _, key := range q.keys(t.key) {
 		all = append(all, ticket{key, t.rev})
@@ -113,7 +114,8 @@ func (q queue) ownParts(key string) (ranges []keyRange) {
 	return ranges
 }
 
-// relevant returns what has to be read to know what blocks the participant. own are its keys, if they exist.
+// relevant returns what has to be read to know what blocks the participant. own are its keys, if
+// they exist.
 func (q queue) relevant(own []string) (ranges []keyRange) {
 	if q.further == nil {
 		return q.rule.relevant(q.prefix, len(own))
@@ -147,8 +149,8 @@ func (q queue) lockJoin() join {
 	return q.newJoin(q.session.identity)
 }
 
-// neverOwner returns a comparison that is false, for a handle that owns nothing. It needs a key, because the server
-// rejects a transaction that compares an empty one.
+// neverOwner returns a comparison that is false, for a handle that owns nothing. It needs a key,
+// because the server rejects a transaction that compares an empty one.
 func (q queue) neverOwner() v3.Cmp {
 	if q.session == nil {
 		return v3.Compare(v3.CreateRevision(""), "=", 0) // as for upstream's zero Mutex
@@ -156,10 +158,11 @@ func (q queue) neverOwner() v3.Cmp {
 	return v3.Compare(v3.CreateRevision(q.key()), "<", 0)
 }
 
-// readAhead reads who is ahead of mine. It returns [ErrSessionExpired] if mine is gone from any of its queues.
+// readAhead reads who is ahead of mine. It returns [ErrSessionExpired] if mine is gone from any of
+// its queues.
 //
-// The read is linearizable. A serializable read at the revision of an event could fail, because the server
-// sends the events of a revision a moment before it can read that revision (End in
+// The read is linearizable. A serializable read at the revision of an event could fail, because the
+// server sends the events of a revision a moment before it can read that revision (End in
 // server/storage/mvcc/watchable_store_txn.go).
 func (q queue) readAhead(ctx context.Context, mine ticket) (view, error) {
 	v, ranges := view{rule: q.rule, prefix: q.prefix, mine: mine}, q.relevant(q.keys(mine.key))
@@ -178,7 +181,8 @@ func (q queue) readAhead(ctx context.Context, mine ticket) (view, error) {
 	return v, nil
 }
 
-// read reads the ranges at one revision, without tickets newer than upTo, if that is not 0. The read is linearizable.
+// read reads the ranges at one revision, without tickets newer than upTo, if that is not 0. The
+// read is linearizable.
 func (q queue) read(ctx context.Context, ranges []keyRange, upTo int64) ([][]*mvccpb.KeyValue, *pb.ResponseHeader, error) {
 	l := q.lease()
 	if len(ranges) == 1 {
@@ -219,7 +223,8 @@ func (q queue) find(ctx context.Context, key string) (ticket, error) {
 	return ticket{}, err
 }
 
-// checkLease returns rpctypes.ErrLeaseNotFound if the session's lease is already lost, as etcd would if we asked it.
+// checkLease returns rpctypes.ErrLeaseNotFound if the session's lease is already lost, as etcd
+// would if we asked it.
 func (q queue) checkLease() error {
 	err := q.lease().loss()
 	if err == ErrSessionExpired {
@@ -228,8 +233,9 @@ func (q queue) checkLease() error {
 	return err
 }
 
-// verifyLease asks whether the lease exists, after its key was found deleted. If it does not, it ends the session. It
-// returns [ErrSessionExpired] in both cases, or the error of ctx if that ends before the response.
+// verifyLease asks whether the lease exists, after its key was found deleted. If it does not, it
+// ends the session. It returns [ErrSessionExpired] in both cases, or the error of ctx if that ends
+// before the response.
 func (q queue) verifyLease(ctx context.Context) error {
 	l := q.lease()
 	if l.loss() != nil {
@@ -247,8 +253,8 @@ func (q queue) verifyLease(ctx context.Context) error {
 	return ErrSessionExpired
 }
 
-// lossCause returns the reason why an ownership was lost whose key is gone. If the deadline has passed, the key was
-// deleted with its lease, although the timer may not have run yet.
+// lossCause returns the reason why an ownership was lost whose key is gone. If the deadline has
+// passed, the key was deleted with its lease, although the timer may not have run yet.
 func (q queue) lossCause() error {
 	q.lease().expire()
 	if cause := context.Cause(q.lease().lost); cause != nil {

@@ -74,9 +74,9 @@ func (q queue) removeAfterLoss(ctx context.Context, t ticket) {
 	}
 }
 
-// remove deletes the ticket, and never a later one with the same key. The deletion has to be decided in the slot before.
-// deletions counts the requests that may have deleted it. If the ticket was gone already,
-// remove returns [ErrSessionExpired].
+// remove deletes the ticket, and never a later one with the same key. The deletion has to be
+// decided in the slot before. deletions counts the requests that may have deleted it. If the ticket
+// was gone already, remove returns [ErrSessionExpired].
 func (q queue) remove(ctx context.Context, t ticket, deletions *atomic.Int64) (*pb.ResponseHeader, error) {
 	l := q.lease()
 	present, then, els := q.removal(t)
@@ -108,8 +108,8 @@ func (q queue) wasLost(ctx context.Context, h *hold) bool {
 	return q.verifiedLossCause(ctx) == ErrLeaseGone
 }
 
-// removal returns the transaction that deletes the ticket. It succeeds if the ticket was in all its queues.
-// Otherwise it deletes what is left.
+// removal returns the transaction that deletes the ticket. It succeeds if the ticket was in all its
+// queues. Otherwise it deletes what is left.
 func (q queue) removal(t ticket) (present []v3.Cmp, then, els []v3.Op) {
 	for _, t := range q.tickets(t) {
 		present = append(present, t.exists())

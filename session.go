@@ -11,11 +11,11 @@ import (
 	"example.com/etcd/concurrency/internal/retry"
 )
 
-// Session is a lease that is kept alive. Locks and candidacies are bound to the lease and end with it at the
-// latest.
+// Session is a lease that is kept alive. Locks and candidacies are bound to the lease and end with
+// it at the latest.
 //
-// Copies of a Session are the same session. The zero Session can't be used for locks or elections; its Ctx
-// and Done are nil. All methods may be called from any goroutine.
+// Copies of a Session are the same session. The zero Session can't be used for locks or elections;
+// its Ctx and Done are nil. All methods may be called from any goroutine.
 type Session struct {
 	client *v3.Client
 	id     v3.LeaseID
@@ -56,17 +56,17 @@ func WithTTL(ttl int) SessionOption {
 	}
 }
 
-// WithLease makes the session keep an existing lease alive instead of a new one, so that a process can
-// continue with its lease after a restart. The TTL is the one with which the lease was granted. Sessions on
-// the same lease are one participant. If they belong to different clients or processes, they must not use the
-// same name at the same time.
+// WithLease makes the session keep an existing lease alive instead of a new one, so that a process
+// can continue with its lease after a restart. The TTL is the one with which the lease was granted.
+// Sessions on the same lease are one participant. If they belong to different clients or processes,
+// they must not use the same name at the same time.
 //
-// Within one process, close the old session, which revokes its lease, instead of continuing with the lease: a
-// session that has ended no longer deletes keys, so the key of a failed call could remain for as long as
-// another session keeps the lease.
+// Within one process, close the old session, which revokes its lease, instead of continuing with
+// the lease: a session that has ended no longer deletes keys, so the key of a failed call could
+// remain for as long as another session keeps the lease.
 //
-// A lease never has a negative ID. A session with such an ID sends no requests and has ended from the start; its
-// elections can still be observed.
+// A lease never has a negative ID. A session with such an ID sends no requests and has ended from
+// the start; its elections can still be observed.
 func WithLease(leaseID v3.LeaseID) SessionOption {
 	return func(o *sessionOptions) { o.leaseID = leaseID }
 }
@@ -88,16 +88,17 @@ func WithSafetyMargin(d time.Duration) SessionOption {
 	return func(o *sessionOptions) { o.margin = d }
 }
 
-// WithIdentity sets the value of the keys of the session's locks and double barriers, such as a host name and
-// a process ID. [Inspect] shows it. Nothing else depends on it. Candidates have the value of their campaign
-// instead. If the value is too large for the servers, each Lock fails with their error.
+// WithIdentity sets the value of the keys of the session's locks and double barriers, such as a
+// host name and a process ID. [Inspect] shows it. Nothing else depends on it. Candidates have the
+// value of their campaign instead. If the value is too large for the servers, each Lock fails with
+// their error.
 func WithIdentity(identity string) SessionOption {
 	return func(o *sessionOptions) { o.identity = identity }
 }
 
-// WithTrace calls the hooks of t for the session, and for the locks and elections on it. If it is given
-// several times, the hooks of all traces are called, in the order of the options. Changes that are made to t
-// later have no effect. A nil t is ignored.
+// WithTrace calls the hooks of t for the session, and for the locks and elections on it. If it is
+// given several times, the hooks of all traces are called, in the order of the options. Changes
+// that are made to t later have no effect. A nil t is ignored.
 func WithTrace(t *Trace) SessionOption {
 	return func(o *sessionOptions) { o.trace = o.trace.merge(t) }
 }
@@ -193,19 +194,20 @@ func (s *Session) Lease() v3.LeaseID { return s.id }
 //   - [ErrClientClosed], which wraps context.Canceled, when the client was closed;
 //   - the cause of the context given with [WithContext] when it is done.
 //
-// The context's Err compares the deadline with the clock. So a process that was paused beyond the deadline
-// notices it with its first call of Err, before any timer has run. Contexts derived from this one end a
-// moment later, when the timer has run.
+// The context's Err compares the deadline with the clock. So a process that was paused beyond the
+// deadline notices it with its first call of Err, before any timer has run. Contexts derived from
+// this one end a moment later, when the timer has run.
 func (s *Session) Ctx() context.Context { return s.ctx }
 
-// Done returns a channel that is closed when the session ends: when it is closed or orphaned, or its lease is
-// lost. The lease is lost
+// Done returns a channel that is closed when the session ends: when it is closed or orphaned, or
+// its lease is lost. The lease is lost
 //
 //   - when a server reports that it does not exist, in response to a renewal or any other request;
 //   - at the [Session.Deadline].
 //
-// Done is closed before another client can acquire a lock of the session, provided that the clocks of this
-// process and of the servers run at the same rate. [WithSafetyMargin] allows for differences.
+// Done is closed before another client can acquire a lock of the session, provided that the clocks
+// of this process and of the servers run at the same rate. [WithSafetyMargin] allows for
+// differences.
 func (s *Session) Done() <-chan struct{} {
 	if s.lease != nil {
 		s.lease.expire()
@@ -213,8 +215,8 @@ func (s *Session) Done() <-chan struct{} {
 	return s.done
 }
 
-// TTL returns the time to live with which the lease was granted, which may be more than was asked for. It is
-// 0 for the zero Session, and what was asked for if the lease cannot exist.
+// TTL returns the time to live with which the lease was granted, which may be more than was asked
+// for. It is 0 for the zero Session, and what was asked for if the lease cannot exist.
 func (s *Session) TTL() time.Duration {
 	if s.lease == nil {
 		return 0

@@ -10,9 +10,9 @@ import (
 	"example.com/etcd/concurrency/internal/weakmap"
 )
 
-// slot is the state that all handles of one session share for one lock. They use the same key in etcd, so one of them
-// must not delete what another one holds or waits with. A reader, a permit and a MultiMutex have a key, and a slot, of
-// their own. The rules are:
+// slot is the state that all handles of one session share for one lock. They use the same key in
+// etcd, so one of them must not delete what another one holds or waits with. A reader, a permit and
+// a MultiMutex have a key, and a slot, of their own. The rules are:
 //
 //   - A ticket that was granted is only deleted by a release.
 //   - A ticket with which a handle waits is not deleted. When the last of these handles fails, a clean-up deletes it.
@@ -85,7 +85,8 @@ func (s *slot) idle() bool {
 	return s.users == 0 && s.granted == nil && !s.orphaned && s.cleanups == 0
 }
 
-// grant grants t. It returns nil if t is gone, because its deletion was decided or a newer ticket was granted.
+// grant grants t. It returns nil if t is gone, because its deletion was decided or a newer ticket
+// was granted.
 func (s *slot) grant(t ticket) *grant {
 	switch {
 	// There is only one key, so a newer ticket proves that t was deleted. A ticket that was only claimed proves
@@ -126,9 +127,9 @@ func (s *slot) markDeleting(t ticket) {
 	}
 }
 
-// markDeletingIfUnwanted decides the deletion of t unless a handle waits with it or was granted it, and reports whether the
-// caller has to delete t. A ticket that is being released is left to the release, which would otherwise find it gone and
-// report a loss.
+// markDeletingIfUnwanted decides the deletion of t unless a handle waits with it or was granted it,
+// and reports whether the caller has to delete t. A ticket that is being released is left to the
+// release, which would otherwise find it gone and report a loss.
 func (s *slot) markDeletingIfUnwanted(t ticket) bool {
 	if s.granted != nil && s.granted.rev >= t.rev {
 		return false
@@ -147,8 +148,8 @@ func (s *slot) forget(g *grant) {
 	}
 }
 
-// beginCleanup reports whether the caller has to start a clean-up. There is none while a handle waits, because that handle
-// wants the ticket.
+// beginCleanup reports whether the caller has to start a clean-up. There is none while a handle
+// waits, because that handle wants the ticket.
 func (s *slot) beginCleanup() bool {
 	if !s.orphaned || s.waiting > 0 {
 		return false
@@ -158,7 +159,8 @@ func (s *slot) beginCleanup() bool {
 	return true
 }
 
-// endCleanup reports whether a clean-up that has returned err is over. If several fail, one continues for all.
+// endCleanup reports whether a clean-up that has returned err is over. If several fail, one
+// continues for all.
 func (s *slot) endCleanup(err error) bool {
 	switch {
 	case err == nil && (!s.orphaned || s.waiting > 0):
@@ -181,7 +183,8 @@ type slots struct {
 	local weakmap.Map[string, localQueue] // of the LocalMutexes, by key
 }
 
-// at calls f with the slot of the key, under the mutex. f must not make requests. An unused slot is forgotten.
+// at calls f with the slot of the key, under the mutex. f must not make requests. An unused slot is
+// forgotten.
 func (s *slots) at(key string, f func(*slot)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -203,7 +206,8 @@ func (s *slots) localQueue(key string) *localQueue {
 	return s.local.Get(key, func() *localQueue { return &localQueue{} })
 }
 
-// uses reports whether a handle holds the key or acquires it, or another key with the same number if it has one.
+// uses reports whether a handle holds the key or acquires it, or another key with the same number
+// if it has one.
 func (s *slots) uses(key, number string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,8 +12,8 @@ import (
 	"example.com/etcd/concurrency/internal/txn"
 )
 
-// STM is one attempt at a transaction, as its function sees it. Only the goroutine that runs the function may
-// use it, and only until the function returns. Later calls panic.
+// STM is one attempt at a transaction, as its function sees it. Only the goroutine that runs the
+// function may use it, and only until the function returns. Later calls panic.
 //
 // A method whose read fails does not return: it ends the function by a panic, which [NewSTM] recovers. An
 // attempt whose function recovers this panic itself is not committed.
@@ -98,14 +98,16 @@ type attempt struct{ *txn.Attempt }
 
 func (attempt) sealed() {}
 
-// NewSTM runs apply as a transaction. What apply reads through the [STM] is isolated from other transactions,
-// and its writes take effect together when it has returned nil. If the commit conflicts, apply runs again on
-// newer values. So apply may run many times, and should have no effects other than those through its STM. It
-// runs on the caller's goroutine. If it panics or calls runtime.Goexit, nothing is committed.
+// NewSTM runs apply as a transaction. What apply reads through the [STM] is isolated from other
+// transactions, and its writes take effect together when it has returned nil. If the commit
+// conflicts, apply runs again on newer values. So apply may run many times, and should have no
+// effects other than those through its STM. It runs on the caller's goroutine. If it panics or
+// calls runtime.Goexit, nothing is committed.
 //
-// It returns the commit's response, with the responses to the writes in the order in which their keys were
-// first written. A transaction that only reads needs no commit, except at [RepeatableReads] and with
-// [WithGuard]. Its response is successful and has the header of its reads.
+// It returns the commit's response, with the responses to the writes in the order in which their
+// keys were first written. A transaction that only reads needs no commit, except at
+// [RepeatableReads] and with [WithGuard]. Its response is successful and has the header of its
+// reads.
 //
 // Unless the description says otherwise, nothing was committed if NewSTM returns one of these errors:
 //   - the error of apply, unwrapped;
@@ -123,19 +125,19 @@ func (attempt) sealed() {}
 //     applied, and is not retried. The error also wraps the abort context's error, if any. A
 //     response that exceeds the client's MaxCallRecvMsgSize counts as lost.
 //
-// If the store is out of space, the error is rpctypes.ErrNoSpace, unwrapped. But etcd also returns it for a
-// commit that uses up the space, which it applies. So NewSTM then reads a key that the commit was to
-// write. Unless this proves that nothing was committed, the error wraps ErrCommitUnknown as well. There is no
-// proof for a transaction that has read nothing.
+// If the store is out of space, the error is rpctypes.ErrNoSpace, unwrapped. But etcd also returns
+// it for a commit that uses up the space, which it applies. So NewSTM then reads a key that the
+// commit was to write. Unless this proves that nothing was committed, the error wraps
+// ErrCommitUnknown as well. There is no proof for a transaction that has read nothing.
 //
 // Reads, and commits that write nothing, are retried after transient errors for about ten seconds. If a
 // member stops responding, they are sent to another one after a few seconds. A commit that writes is sent
 // once, so such a member delays it until the abort context is done.
 //
-// A transaction costs one request for each method that reads something new, more for a long range, and one for the
-// commit, if it needs one. After a conflict only the commit is repeated, unless the function reads something else
-// or the level is [RepeatableReads]. A wait by Retry costs one watch for each key and range that was read, and
-// sometimes a request to compare them.
+// A transaction costs one request for each method that reads something new, more for a long range,
+// and one for the commit, if it needs one. After a conflict only the commit is repeated, unless the
+// function reads something else or the level is [RepeatableReads]. A wait by Retry costs one watch
+// for each key and range that was read, and sometimes a request to compare them.
 //
 // NewSTM panics if c, apply or an option is nil.
 func NewSTM(c *v3.Client, apply func(STM) error, so ...STMOption) (*v3.TxnResponse, error) {
@@ -201,8 +203,8 @@ func WithIsolation(lvl Isolation) STMOption {
 	return func(o *stmOptions) { o.txn.Level = levels[lvl] }
 }
 
-// WithAbortContext sets the context that ends the transaction, including its requests and waits. The default is
-// the client's context.
+// WithAbortContext sets the context that ends the transaction, including its requests and waits.
+// The default is the client's context.
 func WithAbortContext(ctx context.Context) STMOption {
 	if ctx == nil {
 		panic("concurrency: WithAbortContext: nil context")
@@ -216,16 +218,18 @@ func WithPrefetch(keys ...string) STMOption {
 	return func(o *stmOptions) { o.txn.Prefetch = append(o.txn.Prefetch, keys...) }
 }
 
-// WithPrefetchRange adds the keys from begin up to, but not including, end to the read set of every attempt
-// before its function runs, as [STM.Range] does. It shares the request with the other prefetch options.
+// WithPrefetchRange adds the keys from begin up to, but not including, end to the read set of every
+// attempt before its function runs, as [STM.Range] does. It shares the request with the other
+// prefetch options.
 func WithPrefetchRange(begin, end string) STMOption {
 	iv := txn.NewInterval("WithPrefetchRange", begin, end)
 	return func(o *stmOptions) { o.txn.PrefetchRanges = append(o.txn.PrefetchRanges, iv) }
 }
 
-// WithGuard makes the transaction commit only if all comparisons are true at its commit. Otherwise NewSTM
-// returns [ErrGuardFailed] without another attempt. With [Mutex.IsOwner] or [Election.IsLeader] as a guard, a
-// former owner can't commit. The guards of a transaction that only reads are checked too, which takes a request.
+// WithGuard makes the transaction commit only if all comparisons are true at its commit. Otherwise
+// NewSTM returns [ErrGuardFailed] without another attempt. With [Mutex.IsOwner] or
+// [Election.IsLeader] as a guard, a former owner can't commit. The guards of a transaction that
+// only reads are checked too, which takes a request.
 func WithGuard(cmps ...v3.Cmp) STMOption {
 	if len(cmps) == 0 {
 		panic("concurrency: WithGuard: nothing to compare")
@@ -233,10 +237,10 @@ func WithGuard(cmps ...v3.Cmp) STMOption {
 	return func(o *stmOptions) { o.txn.Guards = append(o.txn.Guards, cmps...) }
 }
 
-// WithMaxTxnOps sets the limit on the operations of the commit: its writes, its checked keys and its guards.
-// A commit that exceeds it fails with the numbers before it is sent, and no more than n keys are read in one
-// call. Without this option only the servers' limit counts, which is set by their flag --max-txn-ops and is
-// 128 by default.
+// WithMaxTxnOps sets the limit on the operations of the commit: its writes, its checked keys and
+// its guards. A commit that exceeds it fails with the numbers before it is sent, and no more than n
+// keys are read in one call. Without this option only the servers' limit counts, which is set by
+// their flag --max-txn-ops and is 128 by default.
 func WithMaxTxnOps(n int) STMOption {
 	if n <= 0 {
 		panic(fmt.Sprintf("concurrency: WithMaxTxnOps: n must be positive, got %d", n))
@@ -244,8 +248,8 @@ func WithMaxTxnOps(n int) STMOption {
 	return func(o *stmOptions) { o.txn.MaxOps = n }
 }
 
-// WithMaxAttempts makes NewSTM return an error that wraps [ErrConflict] and names the keys after n attempts
-// have conflicted. Attempts that ended with Retry don't count.
+// WithMaxAttempts makes NewSTM return an error that wraps [ErrConflict] and names the keys after n
+// attempts have conflicted. Attempts that ended with Retry don't count.
 func WithMaxAttempts(n int) STMOption {
 	if n <= 0 {
 		panic(fmt.Sprintf("concurrency: WithMaxAttempts: n must be positive, got %d", n))

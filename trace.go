@@ -15,17 +15,17 @@ import (
 // [WithTrace] gives a Trace to a session, for all locks and elections on it. [WithSTMTrace] gives one to
 // a transaction. The same Trace may serve many of both.
 //
-// The hooks of one session run one after the other, in the order of the events. Different sessions may call
-// the same hook at the same time. A call waits for the hooks of its own events: when Lock returns, Acquired
-// has returned. It waits for a second at most, so a hook that hangs holds up no lock. Renewals, clean-ups and
-// the end of a context never wait for hooks. [Session.Close] and [NewSTM] wait until all hooks have returned,
-// so a hook must not call Close. It should not lock or unlock on its own session either, because such a call
-// waits for the hook.
+// The hooks of one session run one after the other, in the order of the events. Different sessions
+// may call the same hook at the same time. A call waits for the hooks of its own events: when Lock
+// returns, Acquired has returned. It waits for a second at most, so a hook that hangs holds up no
+// lock. Renewals, clean-ups and the end of a context never wait for hooks. [Session.Close] and
+// [NewSTM] wait until all hooks have returned, so a hook must not call Close. It should not lock or
+// unlock on its own session either, because such a call waits for the hook.
 //
 // If a hook panics, the call that caused the event panics, and a lock that it has just acquired is
-// released. The panic of a hook whose event belongs to no call, such as Lost, ends the program. While hooks
-// are more than 1024 events and a second behind, new acquisitions and other events go unreported, except
-// Lost, Opened and Ended.
+// released. The panic of a hook whose event belongs to no call, such as Lost, ends the program.
+// While hooks are more than 1024 events and a second behind, new acquisitions and other events go
+// unreported, except Lost, Opened and Ended.
 type Trace struct {
 	// Requested is called when a call begins to acquire a lock or to campaign, before it waits for
 	// other goroutines or sends a request. One call of Acquired, Reacquired or GaveUp follows.
@@ -79,8 +79,9 @@ type Trace struct {
 	Repeated func(CallEvent)
 }
 
-// LineEvent describes what has happened to a session in the queue of a lock or an election. Do not compare
-// LineEvents, because they contain a context and later versions may add fields that cannot be compared.
+// LineEvent describes what has happened to a session in the queue of a lock or an election. Do not
+// compare LineEvents, because they contain a context and later versions may add fields that cannot
+// be compared.
 type LineEvent struct {
 	// ID is the same in all events of one acquisition, from Requested to Released, and unique in the
 	// process. It is 0 in LeftBehind and CleanedUp.
@@ -124,8 +125,8 @@ func (e LineEvent) Names() []string {
 	return slices.Clone(*e.names)
 }
 
-// SessionEvent describes what has happened to a session. Do not compare SessionEvents, because later versions
-// may add fields that cannot be compared.
+// SessionEvent describes what has happened to a session. Do not compare SessionEvents, because
+// later versions may add fields that cannot be compared.
 type SessionEvent struct {
 	Lease v3.LeaseID
 	// RoundTrip is set in Renewed. It is the time between sending the renewal and receiving the response.

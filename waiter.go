@@ -36,20 +36,20 @@ func (a *acquisition) waitForTurn(ctx context.Context, v view) (view, error) {
 	return w.view, nil
 }
 
-// waiter waits until a ticket owns. Far back in the queue it watches one key ahead, see approach. Near the head it
-// watches the whole queue, see follow.
+// waiter waits until a ticket owns. Far back in the queue it watches one key ahead, see approach.
+// Near the head it watches the whole queue, see follow.
 type waiter struct {
 	queue
 	view  view
 	trace *lockTrace
 }
 
-// ownWatchDelay is how long a waiter far back waits before it also watches its own keys. In a queue that moves fast it
-// is near the head by then, and needs no such watch.
+// ownWatchDelay is how long a waiter far back waits before it also watches its own keys. In a queue
+// that moves fast it is near the head by then, and needs no such watch.
 const ownWatchDelay = 500 * time.Millisecond
 
-// approach waits until the ticket [view.toWatch] is gone. If the waiter has to follow the queue then, approach reports
-// that the queue has moved. In all other cases it reads the queue.
+// approach waits until the ticket [view.toWatch] is gone. If the waiter has to follow the queue
+// then, approach reports that the queue has moved. In all other cases it reads the queue.
 func (w *waiter) approach(ctx context.Context) (moved bool, err error) {
 	l, known := w.lease(), w.view.header.Revision
 	w.trace.waiting(w.view)
@@ -169,8 +169,8 @@ func expect(w *watch.Watcher, tickets []ticket) {
 	w.Expect(facts...)
 }
 
-// follow watches the whole queue until the ticket owns, or a read shows that it is not near the head. The watch proves
-// the ownership without a request, see [view.apply].
+// follow watches the whole queue until the ticket owns, or a read shows that it is not near the
+// head. The watch proves the ownership without a request, see [view.apply].
 func (w *waiter) follow(ctx context.Context, keep bool) (err error) {
 	l := w.lease()
 	watcher := w.watchDeletions(w.prefix, w.view.header.Revision)
@@ -207,9 +207,9 @@ func (w *waiter) read(ctx context.Context) (err error) {
 	return err
 }
 
-// watchDeletions watches the deletions of all keys with the prefix. The caller knows the queue up to the revision rev.
-// The watch begins now, or is one that an earlier wait has kept. It does not end with the caller's
-// context, so that it can be kept again.
+// watchDeletions watches the deletions of all keys with the prefix. The caller knows the queue up
+// to the revision rev. The watch begins now, or is one that an earlier wait has kept. It does not
+// end with the caller's context, so that it can be kept again.
 //
 // It does not begin at rev, because the server serves a watch that starts in the past only every 100 ms
 // (server/storage/mvcc/watchable_store.go).
@@ -221,15 +221,16 @@ func (q queue) watchDeletions(prefix string, rev int64) *watch.Watcher {
 	return l.watch(l.client.Ctx(), prefix, 0, v3.WithPrefix(), v3.WithFilterPut())
 }
 
-// watchOwn watches the keys of a ticket, which existed at the revision rev, for their deletion. It begins in the past,
-// because the 100 ms of [queue.watchDeletions] don't matter here.
+// watchOwn watches the keys of a ticket, which existed at the revision rev, for their deletion. It
+// begins in the past, because the 100 ms of [queue.watchDeletions] don't matter here.
 func (q queue) watchOwn(ctx context.Context, t ticket, rev int64) *watch.Watcher {
 	l := q.lease()
 	return l.state.watches.WatchAll(ctx, l.patience(), q.keys(t.key), rev+1, v3.WithFilterPut())
 }
 
-// keep keeps a watch for the session's next wait. The caller knows the queue up to the revision rev. A session that has
-// ended keeps none, because etcd's own services open and orphan a session for each call.
+// keep keeps a watch for the session's next wait. The caller knows the queue up to the revision
+// rev. A session that has ended keeps none, because etcd's own services open and orphan a session
+// for each call.
 func (q queue) keep(w *watch.Watcher, rev int64) {
 	if l := q.lease(); w != nil && l.ctx.Err() == nil {
 		l.kept.Keep(w, rev)
