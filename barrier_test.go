@@ -15,7 +15,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.etcd.io/etcd/server/v3/embed"
 	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
@@ -459,10 +458,7 @@ func TestDoubleBarrier_ForMany(t *testing.T) {
 // opens it. The server compares fewer keys than there are participants.
 func TestDoubleBarrier_BeginsARoundOnce(t *testing.T) {
 	t.Parallel()
-	if !server(t).Embedded() { // only those can be configured
-		return
-	}
-	own := etcdtest.New(t, etcdtest.Config(func(_ int, cfg *embed.Config) { cfg.MaxTxnOps = 2 }))
+	own := etcdtest.New(t, etcdtest.MaxTxnOps(2))
 	outside, c, name, ctx := own.Client(t), own.Client(t), prefix(t), t.Context()
 	f := counted(t, c)
 	enter := func(s *concurrency.Session) (*concurrency.DoubleBarrier, *etcdtest.Call) {

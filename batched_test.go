@@ -14,7 +14,6 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/namespace"
-	"go.etcd.io/etcd/server/v3/embed"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
@@ -90,7 +89,7 @@ func TestLocks_BatchWithDeniedNames(t *testing.T) {
 
 func TestLocks_BatchWithLowLimit(t *testing.T) {
 	t.Parallel()
-	own := etcdtest.New(t, etcdtest.Config(func(_ int, cfg *embed.Config) { cfg.MaxTxnOps = 3 }))
+	own := etcdtest.New(t, etcdtest.MaxTxnOps(3))
 	lockMany(t, own.Client(t), "orders")
 }
 

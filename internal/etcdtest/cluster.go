@@ -37,10 +37,11 @@ const patience = time.Second
 
 // settings is what the options of one cluster add up to.
 type settings struct {
-	members int
-	fsync   bool
-	proxies bool
-	config  func(i int, cfg *embed.Config)
+	maxTxnOps uint // 0 for the default
+	members   int
+	fsync     bool
+	proxies   bool
+	config    func(i int, cfg *embed.Config)
 }
 
 // Option changes how a cluster is started.
@@ -63,6 +64,11 @@ func Fsync(on bool) Option {
 // that they can be parted: see [Cluster.Link]. A binary is run without.
 func PeerProxies() Option {
 	return func(s *settings) { s.proxies = true }
+}
+
+// MaxTxnOps sets the servers' limit on the operations of a transaction.
+func MaxTxnOps(n uint) Option {
+	return func(s *settings) { s.maxTxnOps = n }
 }
 
 // Config lets f change the configuration of every embedded member i, each time

@@ -1,6 +1,7 @@
 package etcdtest
 
 import (
+	"cmp"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -61,6 +62,7 @@ func (c *Cluster) launchEmbedded(i int) (server, error) {
 			CertFile: c.certFile(), KeyFile: c.certFile(), InsecureSkipVerify: true, ServerName: m.name,
 		}
 	}
+	cfg.MaxTxnOps = cmp.Or(c.maxTxnOps, cfg.MaxTxnOps)
 	if c.config != nil {
 		c.config(i, cfg)
 	}

@@ -36,6 +36,9 @@ func (c *Cluster) launchProcess(i int) (server, error) {
 		"--logger=zap",
 		"--log-level=warn",
 	}
+	if c.maxTxnOps > 0 {
+		args = append(args, fmt.Sprint("--max-txn-ops=", c.maxTxnOps))
+	}
 	if m.joins {
 		args = append(args, "--initial-cluster-state=existing")
 	}
