@@ -2,6 +2,7 @@ package concurrency_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -186,5 +187,24 @@ func TestHold_RetriedReleaseFindsTheLeaseRevoked(t *testing.T) {
 			l.faults.LoseAnswer(fault.Txn, 1, nil)
 			return nil
 		}), concurrency.ErrSessionExpired)
+	})
+}
+
+// The Unlock of another handle fails, and its clean-up is faster than the release of Do.
+func TestHold_ReleaseOvertakenByACleanup(t *testing.T) {
+	t.Parallel()
+	mutexKind.run(t, func(t *testing.T, l *lockTest, h holder) {
+		release, other := l.faults.Hold(fault.Txn, 4), l.handle()
+		do := startBlocked(t, t.Context(), func(ctx context.Context) error {
+			return h.during(ctx, func(ctx context.Context) error {
+				return errors.Join(l.mutex.Lock(ctx), other.Lock(ctx), other.Unlock(ctx))
+			})
+		})
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		require.Equal(t, context.Canceled, l.mutex.Unlock(ctx))
+		l.waitKeys(t, 0)
+		release.Open()
+		require.NoError(t, do.Wait(t))
 	})
 }

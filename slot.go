@@ -24,6 +24,7 @@ type slot struct {
 	waiting  int    // acquisitions in progress that may wait with the ticket
 	users    int    // all acquisitions in progress; the slot is kept for them, because what they have read may be outdated
 	granted  *grant // the newest; nil if there is none
+	released *grant // the latest whose release has begun, even if it was forgotten since
 	deleting int64  // create revision of the newest ticket whose deletion was decided
 	orphaned bool   // a failed call may have left a ticket that no handle wants
 	cleanups int    // in progress, see [queue.clean]
@@ -259,8 +260,8 @@ func (s *slots) isDeleting(t ticket) (deleting bool) {
 func (s *slots) deletionsOf(t ticket) *atomic.Int64 {
 	n := new(atomic.Int64)
 	s.at(t.key, func(p *slot) {
-		if p.granted != nil && p.granted.ticket == t {
-			n = &p.granted.deletions
+		if p.released != nil && p.released.ticket == t {
+			n = &p.released.deletions
 		}
 	})
 	return n
@@ -357,6 +358,7 @@ func (s *slots) release(h *hold, all bool) (trace *lockTrace, last bool) {
 			last = true
 		case all || len(g.holds) == 0:
 			last = true
+			p.released = g
 			p.markDeleting(g.ticket)
 			g.traceLost(ErrKeyDeleted)
 		}
