@@ -319,9 +319,9 @@ func batching(name string) bool { return name == "kinds/burst" }
 // batch makes a world in which Locks gets many calls at once, and competes with both kinds of Mutex.
 func (p *Plan) batch(rnd *rand.Rand, kinds workFunc) {
 	p.Kinds = kinds(func(name string) bool { return batching(name) || name == "lock/lock" || name == "kinds/upstream" })
-	p.Clients, p.Workers, p.Burst = 4, 1+rnd.IntN(2), 8+rnd.IntN(32)
-	p.Nested, p.LongHolds = 2+rnd.IntN(8), 40
-	p.Length = min(p.Length, 4*time.Minute)
+	p.Clients, p.Workers, p.Burst = 4, 1+rnd.IntN(2), 32+rnd.IntN(32)
+	p.Nested, p.LongHolds = 8+rnd.IntN(24), 40
+	p.Length = min(p.Length, 2*time.Minute)
 	if rnd.IntN(4) == 0 {
 		p.removeFaults()
 	}
