@@ -22,10 +22,11 @@ func TestNewSession_NamesTheServersThatDoNotAnswer(t *testing.T) {
 	silent, err := net.Listen("tcp", "127.0.0.1:0") // accepts, and never answers
 	require.NoError(t, err)
 	defer silent.Close()
-	closed, err := net.Listen("tcp", "127.0.0.1:0")
+	// The local port of a connection refuses others. A closed listener's might go to another test.
+	conn, err := net.Dial("tcp", silent.Addr().String())
 	require.NoError(t, err)
-	require.NoError(t, closed.Close()) // refuses
-	for _, endpoint := range []string{silent.Addr().String(), closed.Addr().String()} {
+	defer conn.Close()
+	for _, endpoint := range []string{silent.Addr().String(), conn.LocalAddr().String()} {
 		_, err = concurrency.NewSession(etcdtest.Dial(t, endpoint), concurrency.WithTTL(1))
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.ErrorContains(t, err, "no server of ["+endpoint+"]")
