@@ -14,8 +14,8 @@ func BenchmarkCall(b *testing.B) {
 	c := startCluster(b, single)
 	run := func(name string, prepare func(*testing.B, library, *clientv3.Client) operation) {
 		b.Run("call="+name, func(b *testing.B) {
-			compare(b, libraries, func(b *testing.B, lib library) {
-				c.throughput(b, 1, prepare(b, lib, c.client(b)))
+			alternate(b, c, 1, libraries, func(b *testing.B, lib library) operation {
+				return prepare(b, lib, c.client(b))
 			})
 		})
 	}
@@ -29,8 +29,9 @@ func BenchmarkCall(b *testing.B) {
 		}
 	})
 	run("TryLock of a held lock", func(b *testing.B, lib library, client *clientv3.Client) operation {
-		require.NoError(b, lib.session(b, client).mutex("lock").Lock(b.Context()))
-		m := lib.session(b, client).mutex("lock")
+		name := newName()
+		require.NoError(b, lib.session(b, client).mutex(name).Lock(b.Context()))
+		m := lib.session(b, client).mutex(name)
 		return func(int) error {
 			if err := m.TryLock(b.Context()); !errors.Is(err, lib.errLocked) {
 				return fmt.Errorf("TryLock returned %v, want ErrLocked", err)

@@ -1,7 +1,7 @@
 // Package bench contains the benchmarks behind docs/performance.md. scripts/bench.sh runs them.
 //
 // The name of a benchmark consists of key=value pairs, as benchstat expects, and ends with the
-// library. Benchmarks that differ only in the library run back to back, in random order. Servers
+// library. Benchmarks that differ only in the library take turns, in random order. Servers
 // run in child processes, so that the CPU time and memory of this process are the client's.
 //
 // An iteration of a throughput benchmark is not one operation but all that start within -window.

@@ -15,8 +15,8 @@ func BenchmarkFreeLock(b *testing.B) {
 		lockers    []locker
 	}
 	var (
-		all    = andLocks(upstreamLock, mutexLock, mutexDo, sessionPerLock)
-		shared = andLocks(upstreamLock, mutexLock, mutexDo)
+		all    = andLocks(upstreamLock, mutexLock, mutexDo, localMutexDo, sessionPerLock)
+		shared = andLocks(upstreamLock, mutexLock, mutexDo, localMutexDo)
 		pair   = andLocks(upstreamLock)
 		fine   = []int{1, 4, 16, 64, 256, 1024}
 		coarse = []int{1, 16, 256, 1024}
@@ -42,8 +42,8 @@ func BenchmarkFreeLock(b *testing.B) {
 
 func freeLocks(b *testing.B, c cluster, goroutines []int, lockers []locker) {
 	each(b, "goroutines", goroutines, func(b *testing.B, n int) {
-		compare(b, lockers, func(b *testing.B, l locker) {
-			c.throughput(b, scaled(n), lockNewName(b, l.connect(b, c)))
+		alternate(b, c, scaled(n), lockers, func(b *testing.B, l locker) operation {
+			return lockNewName(b, l.connect(b, c))
 		})
 	})
 }

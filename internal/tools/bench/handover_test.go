@@ -66,8 +66,8 @@ func handOvers(b *testing.B, c cluster, clients []int, lockers []locker) {
 			}
 			concurrently(b, len(locks), op) // warms up
 			changes.Store(0)
-			c.measure(b, len(locks), op)
-			b.ReportMetric(float64(changes.Load())/b.Elapsed().Seconds(), "handovers/s")
+			elapsed := c.measure(b, len(locks), op)
+			b.ReportMetric(float64(changes.Load())/elapsed.Seconds(), "handovers/s")
 		})
 	})
 }

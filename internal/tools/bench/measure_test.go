@@ -60,37 +60,94 @@ func repeat(b *testing.B, workers int, d time.Duration, op operation) []time.Dur
 	return slices.Concat(latencies...)
 }
 
-// throughput warms up connections and sessions, and then measures op.
-func (c cluster) throughput(b *testing.B, workers int, op operation) {
-	repeat(b, min(workers, 256), *window/10, op)
+// warmUp opens connections and sessions, and returns the median latency of op.
+func (c cluster) warmUp(b *testing.B, workers int, op operation) time.Duration {
+	latencies := repeat(b, workers, *window/10, op)
 	if c.user != "" {
 		etcdtest.Settle() // a new session logs in for its renewals in the background
 	}
+	return percentile(latencies, 50)
+}
+
+func percentile(latencies []time.Duration, p int) time.Duration {
+	slices.Sort(latencies)
+	return latencies[len(latencies)*p/100]
+}
+
+// throughput warms up, and then measures op.
+func (c cluster) throughput(b *testing.B, workers int, op operation) {
+	c.warmUp(b, workers, op)
 	c.measure(b, workers, op)
 }
 
-// measure reports the rate, latency and cost of op.
-func (c cluster) measure(b *testing.B, workers int, op operation) {
+// measure reports the rate, latency and cost of op, and returns how long it has run.
+func (c cluster) measure(b *testing.B, workers int, op operation) time.Duration {
 	defer c.reset(b)
 	runtime.GC()
 	defer c.profile(b)()
-	index, server, client := c.raftIndex(b), c.usage(b), usage()
-	var latencies []time.Duration
-	for b.Loop() {
-		latencies = append(latencies, repeat(b, workers, *window, op)...)
-	}
-	clientAfter, serverAfter := usage(), c.usage(b)
+	var t tally
+	t.run(b, c, workers, *window, op)
+	t.report(b)
+	return t.elapsed
+}
 
-	slices.Sort(latencies)
-	ops := float64(len(latencies))
+// alternate measures libraries in short turns, because the speed of a shared machine changes more
+// from one second to the next than they differ. It doesn't suit contended workloads, whose queues
+// take time to build up.
+func alternate[L fmt.Stringer](b *testing.B, c cluster, workers int, libs []L, prepare func(*testing.B, L) operation) {
+	if *profiles != "" { // a profile covers one library
+		compare(b, libs, func(b *testing.B, lib L) { c.throughput(b, workers, prepare(b, lib)) })
+		return
+	}
+	defer c.reset(b)
+	ops, tallies := make([]operation, len(libs)), make([]tally, len(libs))
+	for i, lib := range libs {
+		ops[i] = prepare(b, lib)
+		c.warmUp(b, workers, ops[i])
+	}
+	// Each goroutine should make several calls in a turn.
+	turn := max(10*time.Millisecond, 3*c.warmUp(b, workers, ops[0]))
+	turns := max(*window/turn, 1)
+	for range turns {
+		for _, i := range rand.Perm(len(libs)) {
+			tallies[i].run(b, c, workers, *window/turns, ops[i])
+		}
+	}
+	for i, lib := range libs {
+		b.Run("lib="+lib.String(), tallies[i].report)
+	}
+}
+
+// A tally adds up the runs of one operation.
+type tally struct {
+	latencies                     []time.Duration
+	elapsed, clientCPU, serverCPU time.Duration
+	allocs, entries               uint64
+}
+
+func (t *tally) run(b *testing.B, c cluster, workers int, d time.Duration, op operation) {
+	index, server, client := c.raftIndex(b), c.usage(b), usage()
+	start := time.Now()
+	latencies := repeat(b, workers, d, op)
+	t.elapsed += time.Since(start)
+	clientAfter := usage()
+	t.clientCPU += clientAfter.CPU - client.CPU
+	t.allocs += clientAfter.Allocs - client.Allocs
+	t.serverCPU += c.usage(b).CPU - server.CPU
+	t.entries += c.raftIndex(b) - index
+	t.latencies = append(t.latencies, latencies...)
+}
+
+func (t *tally) report(b *testing.B) {
+	ops := float64(len(t.latencies))
 	b.ReportMetric(0, "ns/op") // suppresses the duration of the window
-	b.ReportMetric(ops/b.Elapsed().Seconds(), "ops/s")
-	b.ReportMetric(float64(latencies[len(latencies)*99/100]), "p99-ns")
-	b.ReportMetric(float64(clientAfter.CPU-client.CPU)/ops, "client-ns/op")
-	b.ReportMetric(float64(clientAfter.Allocs-client.Allocs)/ops, "mallocs/op")
-	if entries := c.raftIndex(b) - index; entries > 0 { // none with ZooKeeper and Redis
-		b.ReportMetric(float64(entries)/ops, "entries/op")
-		b.ReportMetric(float64(serverAfter.CPU-server.CPU)/ops, "server-ns/op")
+	b.ReportMetric(ops/t.elapsed.Seconds(), "ops/s")
+	b.ReportMetric(float64(percentile(t.latencies, 99)), "p99-ns")
+	b.ReportMetric(float64(t.clientCPU)/ops, "client-ns/op")
+	b.ReportMetric(float64(t.allocs)/ops, "mallocs/op")
+	if t.entries > 0 { // none with ZooKeeper and Redis
+		b.ReportMetric(float64(t.entries)/ops, "entries/op")
+		b.ReportMetric(float64(t.serverCPU)/ops, "server-ns/op")
 	}
 }
 

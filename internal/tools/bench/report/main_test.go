@@ -30,11 +30,13 @@ func TestUpdate_RatioFollowsFromPrintedMedians(t *testing.T) {
 
 | cluster | rtt | goroutines | upstream | Locks.Do | spread |
 |---|---|---|---:|---:|---:|
-| single | 0s | 1 | 1 ms | 9 ms (9×) | ±50% |
+| single | 0s | 1 | 1 ms | 9 ms (9×) | ±10% |
 
 <!-- end -->
 after
-`, publish(t, prefix+"1/lib=Locks.Do-2 1 8996000 p99-ns\n"+
+`, publish(t, prefix+"1/lib=Locks.Do-2 1 13554000 p99-ns\n"+
+		prefix+"1/lib=Locks.Do-2 1 8910000 p99-ns\n"+
+		prefix+"1/lib=Locks.Do-2 1 8996000 p99-ns\n"+
 		prefix+"1/lib=upstream-2 1 1506000 p99-ns\n"+
 		prefix+"1/lib=upstream-2 1 900000 p99-ns\n"+
 		prefix+"1/lib=upstream-2 1 1004000 p99-ns\n"))

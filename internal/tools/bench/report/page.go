@@ -105,10 +105,18 @@ func cell(w workload, lib, unit, base string) string {
 	return fmt.Sprintf("%s (%s×)", format(v, unit), format(v/round(median(baseValues)), ""))
 }
 
-// spread returns the largest relative distance of a round from the median of its library.
+// spread returns the largest relative distance of a round from the median. If there are several
+// libraries, it compares their ratios to the first, from which the speed of the machine cancels out.
 func spread(w workload, libs []string, unit string) (largest float64) {
+	base := w.sample(libs[0], unit)
 	for _, lib := range libs {
-		if values := w.sample(lib, unit); len(values) > 0 && median(values) != 0 {
+		values := w.sample(lib, unit)
+		if len(libs) > 1 && len(values) == len(base) && !slices.Contains(base, 0) {
+			for i := range values {
+				values[i] /= base[i]
+			}
+		}
+		if len(values) > 0 && median(values) != 0 {
 			m := median(values)
 			largest = max(largest, slices.Max(values)/m-1, 1-slices.Min(values)/m)
 		}
