@@ -57,7 +57,9 @@ func stateOf(client *v3.Client) *clientState {
 func (s *clientState) slotsOf(id v3.LeaseID) *slots {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.slots.Get(id, func() *slots { return &slots{client: s, of: map[string]*slot{}} })
+	return s.slots.Get(id, func() *slots {
+		return &slots{client: s, of: map[string]*slot{}, local: localQueues{of: map[string][]*turn{}}}
+	})
 }
 
 // idleStreamTimeout is how long a client with a password keeps its streams after its last session.

@@ -31,24 +31,15 @@ func (o *ownership) doWith(
 		return leaseExpired(err)
 	}
 	release := func(loss error) error { return o.releaseAfter(ctx, held, loss) }
-	return whileOwned(ctx, o.context(), o.released, release, work)
+	return whileOwned(newWorkContext(ctx, o.context()), o.released, release, work)
 }
 
-// whileOwned runs work with a context that is canceled with ctx and with owned. After work has
-// returned, it ends that context with the cause released, and then calls release with the cause for
-// which owned had ended by then, or nil.
-func whileOwned(
-	ctx, owned context.Context, released error, release func(loss error) error, work func(context.Context) error,
-) (err error) {
-	inner, cancel := during(ctx, owned)
-	detach := context.AfterFunc(owned, inner.check)
+// whileOwned runs work. After work has returned, it cancels ctx with the cause released, and then
+// calls release with the cause for which the ownership had ended by then, or nil.
+func whileOwned(ctx *workContext, released error, release func(loss error) error, work func(context.Context) error) (err error) {
 	// Deferred, so that a panic in work is passed on after the release.
 	defer func() {
-		// Err of owned looks at the clock, so this finds a loss even if no timer has run yet.
-		inner.check()
-		loss := context.Cause(owned)
-		detach()
-		cancel(released)
+		loss := ctx.end(released)
 		failure := release(loss)
 		if late, ok := failure.(unconfirmedRelease); ok {
 			failure = late.error
@@ -58,18 +49,7 @@ func whileOwned(
 		}
 		err = joinErrors(loss, err, failure)
 	}()
-	return work(inner)
-}
-
-// during returns a context derived from ctx whose Err also looks at owned, and ends the context
-// with its cause.
-func during(ctx, owned context.Context) (*clockContext, context.CancelCauseFunc) {
-	inner, cancel := context.WithCancelCause(ctx)
-	return &clockContext{inner, func() {
-		if owned.Err() != nil {
-			cancel(context.Cause(owned))
-		}
-	}}, cancel
+	return work(ctx)
 }
 
 // unconfirmedRelease is the error of a release that has got no response.

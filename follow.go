@@ -13,17 +13,18 @@ const watchDelay = 50 * time.Millisecond
 // ownedContext is canceled when the ownership by a grant ends.
 type ownedContext struct {
 	context.Context
-	cancel  context.CancelCauseFunc
-	queue   queue
-	grant   *grant
-	watched atomic.Bool
-	timer   *time.Timer // calls watch
+	cancelSelf context.CancelCauseFunc
+	work       atomic.Pointer[workContext] // the latest under this ownership, or nil
+	queue      queue
+	grant      *grant
+	watched    atomic.Bool
+	timer      *time.Timer // calls watch
 }
 
 // follow returns the context of the ownership by g, whose ticket existed at the revision rev.
 func (q queue) follow(g *grant, rev int64) *ownedContext {
 	c := &ownedContext{queue: q, grant: g}
-	c.Context, c.cancel = context.WithCancelCause(q.session.ctx)
+	c.Context, c.cancelSelf = context.WithCancelCause(q.session.ctx)
 	q.slots().attach(c)
 	c.timer = time.AfterFunc(watchDelay, func() { c.watch(rev) })
 	return c
@@ -41,6 +42,13 @@ func (c *ownedContext) check() {
 	c.queue.lease().expire()
 	if c.grant.over.Load() {
 		c.cancel(c.queue.lossCause())
+	}
+}
+
+func (c *ownedContext) cancel(cause error) {
+	c.cancelSelf(cause)
+	if work := c.work.Load(); work != nil {
+		work.cancel(context.Cause(c.Context))
 	}
 }
 

@@ -2,7 +2,6 @@ package concurrency
 
 import (
 	"context"
-	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -23,11 +22,7 @@ import (
 //
 // All methods may be called from any goroutine. Those that describe the ownership refer to the
 // goroutine that has locked this handle, so only that goroutine can use their results.
-type LocalMutex struct {
-	mutex *Mutex
-	once  sync.Once
-	local *localQueue // shared with the other handles; set by mustInit
-}
+type LocalMutex struct{ mutex *Mutex }
 
 // NewLocalMutex returns a handle of the lock that pfx names, see [NewMutex]. Goroutines exclude
 // each other whether they share a handle or have one each, as long as their handles are of the same
@@ -54,10 +49,10 @@ func (m *LocalMutex) Lock(ctx context.Context) error {
 // has the lock, and is [Mutex.TryLock] otherwise.
 func (m *LocalMutex) TryLock(ctx context.Context) error {
 	checkContext(ctx)
-	m.mustInit()
+	local := m.local()
 	t := m.newTurn(ctx)
 	err := ctx.Err()
-	if err == nil && !m.local.tryBegin(t) {
+	if err == nil && !local.tryBegin(t) {
 		err = ErrLocked
 	}
 	if err != nil {
@@ -81,7 +76,7 @@ func (m *LocalMutex) Unlock(ctx context.Context) error {
 	if t == nil {
 		return ErrLockReleased
 	}
-	ended, err := m.local.unlock(ctx, t, func(held *hold) error {
+	ended, err := m.local().unlock(ctx, t, func(held *hold) error {
 		_, err := t.owner.release(ctx, held, false)
 		return err
 	})
@@ -106,7 +101,7 @@ func (m *LocalMutex) Do(ctx context.Context, work func(context.Context) error) e
 		return err
 	}
 	release := func(loss error) error { return m.releaseAfter(ctx, t, loss) }
-	return whileOwned(ctx, m.local.context(t), ErrLockReleased, release, work)
+	return whileOwned(m.local().workContext(ctx, t), ErrLockReleased, release, work)
 }
 
 // Ctx returns a context that is canceled with the ownership of the goroutine that has locked the
@@ -117,7 +112,7 @@ func (m *LocalMutex) Do(ctx context.Context, work func(context.Context) error) e
 // costs. The goroutines to which the lock is passed on share that watch.
 func (m *LocalMutex) Ctx() context.Context {
 	t := m.current()
-	return m.local.context(t)
+	return m.local().context(t)
 }
 
 // IsOwner returns a comparison that is true in a transaction only while the session holds the lock,
@@ -171,27 +166,17 @@ func (m *LocalMutex) Header() *pb.ResponseHeader {
 	return m.mutex.Header()
 }
 
-// mustInit panics for a handle that can't lock: a zero value, or one of a session that NewSession
-// did not return.
-func (m *LocalMutex) mustInit() {
+// local returns the queues that the handles of the session share. It panics for a handle that can't
+// lock: a zero value, or one of a session that NewSession did not return.
+func (m *LocalMutex) local() *localQueues {
 	if m.mutex == nil {
 		panic("concurrency: use of uninitialized LocalMutex; create it with NewLocalMutex")
 	}
-	slots := m.mutex.queue.slots()
-	// Not in the constructor, because that takes a session that is opened later.
-	m.once.Do(func() { m.local = slots.localQueue(m.mutex.queue.key()) })
+	return &m.mutex.queue.slots().local
 }
 
 // current returns the turn in which this handle is locked, or nil.
-func (m *LocalMutex) current() *turn {
-	m.mustInit()
-	m.local.mu.Lock()
-	defer m.local.mu.Unlock()
-	if t := m.local.current; t != nil && t.held != nil && t.handle == m {
-		return t
-	}
-	return nil
-}
+func (m *LocalMutex) current() *turn { return m.local().holding(m) }
 
 func (m *LocalMutex) newTurn(ctx context.Context) *turn {
 	q := m.mutex.queue
@@ -200,13 +185,13 @@ func (m *LocalMutex) newTurn(ctx context.Context) *turn {
 
 // lock returns the turn in which the goroutine holds the lock, unless it fails.
 func (m *LocalMutex) lock(ctx context.Context) (t *turn, err error) {
-	m.mustInit()
+	local := m.local()
 	t = m.newTurn(ctx)
-	if m.local.begin(t) {
+	if local.begin(t) {
 		// The slot counts the goroutines that wait here, so if the one that waits in etcd fails, its ticket remains for
 		// the next one.
 		defer func() { t.exit(ticket{}, err) }()
-		if err = m.local.await(ctx, t); err != nil || t.passedOn {
+		if err = local.await(ctx, t); err != nil || t.passedOn {
 			t.report(err, func() { _ = m.releaseAfter(ctx, t, nil) })
 			return t, err
 		}
@@ -216,7 +201,7 @@ func (m *LocalMutex) lock(ctx context.Context) (t *turn, err error) {
 
 // releaseAfter ends the turn after its work, which may have unlocked the lock already.
 func (m *LocalMutex) releaseAfter(ctx context.Context, t *turn, loss error) error {
-	_, err := m.local.unlock(ctx, t, func(held *hold) error { return t.owner.releaseAfter(ctx, held, loss) })
+	_, err := m.local().unlock(ctx, t, func(held *hold) error { return t.owner.releaseAfter(ctx, held, loss) })
 	return err
 }
 
@@ -225,15 +210,15 @@ func (m *LocalMutex) acquire(ctx context.Context, t *turn) error {
 	acquired := false
 	defer func() {
 		if !acquired {
-			m.local.leave(t)
+			m.local().leave(t)
 		}
 	}()
 	held, err := m.mutex.acquire(ctx, &t.acquisition)
 	if err != nil {
 		return leaseExpired(err)
 	}
-	m.local.mu.Lock()
-	defer m.local.mu.Unlock()
+	m.local().mu.Lock()
+	defer m.local().mu.Unlock()
 	t.held, t.owner, t.since = held, m.mutex, time.Now()
 	acquired = true
 	return nil

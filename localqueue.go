@@ -7,15 +7,14 @@ import (
 	"time"
 )
 
-// localQueue contains the goroutines of a session that want one lock. Only the one whose turn it is
-// waits for the lock in etcd, holds it, or releases it.
+// localQueues has, for each lock, the goroutines of a session that want it. The first one has its
+// turn: only it waits for the lock in etcd, holds it, or releases it.
 //
 // Its mutex is locked before those of an ownership, the slots and the lease.
-type localQueue struct {
-	mu       sync.Mutex // guards the fields below and the turns; never held across a request
-	current  *turn
-	waiting  []*turn
-	duration time.Duration // of the latest release
+type localQueues struct {
+	mu       sync.Mutex         // guards the fields below and the turns; never held across a request
+	of       map[string][]*turn // by prefix; no queue is empty
+	duration time.Duration      // of the latest release
 }
 
 // turn is one use of a lock by a goroutine.
@@ -32,6 +31,7 @@ type turn struct {
 	reported *hookCall // that the lock was passed on to the next turn
 	ctx      context.Context
 	end      context.CancelCauseFunc // nil if nobody has asked for ctx
+	work     *workContext            // nil unless the turn is a Do
 }
 
 // A session keeps a lock for keepFactor times the duration of a release, and for maxKeep at most.
@@ -43,34 +43,34 @@ const (
 )
 
 // tryBegin makes t the current turn if there is none.
-func (q *localQueue) tryBegin(t *turn) bool {
+func (q *localQueues) tryBegin(t *turn) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.current != nil {
+	if q.of[t.prefix] != nil {
 		return false
 	}
-	q.current = t
+	q.of[t.prefix] = []*turn{t}
 	return true
 }
 
 // begin makes t the current turn, or reports that it has to wait. Then it has entered the slot, and
 // the caller has to exit from it.
-func (q *localQueue) begin(t *turn) (waits bool) {
+func (q *localQueues) begin(t *turn) (waits bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.current == nil {
-		q.current = t
+	turns := append(q.of[t.prefix], t)
+	q.of[t.prefix] = turns
+	if len(turns) == 1 {
 		return false
 	}
 	t.enter()
 	t.trace.waitingLocally()
 	t.come = make(chan struct{})
-	q.waiting = append(q.waiting, t)
 	return true
 }
 
 // await waits until t is the current turn. After an error, t is over.
-func (q *localQueue) await(ctx context.Context, t *turn) (err error) {
+func (q *localQueues) await(ctx context.Context, t *turn) (err error) {
 	l := t.lease()
 	select {
 	case <-t.come:
@@ -85,8 +85,8 @@ func (q *localQueue) await(ctx context.Context, t *turn) (err error) {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if i := slices.Index(q.waiting, t); i >= 0 {
-		q.waiting = slices.Delete(q.waiting, i, i+1)
+	if i := slices.Index(q.of[t.prefix], t); i > 0 {
+		q.of[t.prefix] = slices.Delete(q.of[t.prefix], i, i+1)
 		return err
 	}
 	// The turn has begun in the meantime.
@@ -99,7 +99,7 @@ func (q *localQueue) await(ctx context.Context, t *turn) (err error) {
 
 // finish ends the ownership of t, and reports whether it has not ended before. It passes the lock
 // on to the next goroutine, or returns what the caller has to release. It makes no request.
-func (q *localQueue) finish(ctx context.Context, t *turn) (held *hold, ended bool) {
+func (q *localQueues) finish(ctx context.Context, t *turn) (held *hold, ended bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if t.held == nil {
@@ -109,12 +109,16 @@ func (q *localQueue) finish(ctx context.Context, t *turn) (held *hold, ended boo
 	if t.end != nil {
 		t.end(ErrLockReleased)
 	}
-	if len(q.waiting) == 0 || time.Since(t.since) > min(keepFactor*q.duration, maxKeep) ||
-		!t.owner.canPassOn(held, q.waiting[0].handle.mutex) {
+	if t.work != nil {
+		t.work.interrupt(ErrLockReleased)
+	}
+	waiting := q.of[t.prefix][1:]
+	if len(waiting) == 0 || time.Since(t.since) > min(keepFactor*q.duration, maxKeep) ||
+		!t.owner.canPassOn(held, waiting[0].handle.mutex) {
 		return held, true
 	}
 	// The next goroutine holds the lock from here on, even if its ctx is done before it wakes up.
-	next := q.waiting[0]
+	next := waiting[0]
 	next.held, next.owner, next.since, next.seq, next.passedOn = held, t.owner, t.since, t.seq+1, true
 	t.reported = t.trace.released(ctx, nil)
 	t.slots().passOn(held, t.lease(), next.trace)
@@ -124,7 +128,7 @@ func (q *localQueue) finish(ctx context.Context, t *turn) (held *hold, ended boo
 
 // unlock ends the turn t, and reports whether it has not ended before. It calls release unless the
 // lock is passed on.
-func (q *localQueue) unlock(ctx context.Context, t *turn, release func(*hold) error) (ended bool, err error) {
+func (q *localQueues) unlock(ctx context.Context, t *turn, release func(*hold) error) (ended bool, err error) {
 	held, ended := q.finish(ctx, t)
 	if held == nil {
 		t.trace.await(t.reported)
@@ -142,40 +146,73 @@ func (q *localQueue) unlock(ctx context.Context, t *turn, release func(*hold) er
 }
 
 // leave ends the turn t.
-func (q *localQueue) leave(t *turn) {
+func (q *localQueues) leave(t *turn) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.next(t)
 }
 
 // next begins the next turn if t is the current one. The caller has mu.
-func (q *localQueue) next(t *turn) {
-	if q.current != t {
-		return
-	}
-	q.current = nil
-	if len(q.waiting) > 0 {
-		q.current, q.waiting = q.waiting[0], q.waiting[1:]
-		close(q.current.come)
+func (q *localQueues) next(t *turn) {
+	switch turns := q.of[t.prefix]; {
+	case turns == nil || turns[0] != t:
+	case len(turns) == 1:
+		delete(q.of, t.prefix)
+	default:
+		turns[0] = nil
+		q.of[t.prefix] = turns[1:]
+		close(turns[1].come)
 	}
 }
 
+// holding returns the turn in which the handle is locked, or nil.
+func (q *localQueues) holding(m *LocalMutex) *turn {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if turns := q.of[m.mutex.queue.prefix]; turns != nil && turns[0].held != nil && turns[0].handle == m {
+		return turns[0]
+	}
+	return nil
+}
+
 // context returns a context that is canceled with the ownership of t, which may be nil.
-func (q *localQueue) context(t *turn) context.Context {
+func (q *localQueues) context(t *turn) context.Context {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if t == nil || t.held == nil {
 		return ended(ErrLockReleased)
 	}
 	if t.end == nil {
-		// The context of the Mutex lasts while the session owns, so one watch serves all turns.
-		owned := t.owner.context()
-		if c, ok := owned.(*ownedContext); ok && len(q.waiting) > 0 {
-			c.watchNow()
-		}
-		t.ctx, t.end = during(owned, owned)
+		owned := q.owned(t)
+		ctx, end := context.WithCancelCause(owned)
+		t.ctx, t.end = &clockContext{ctx, func() {
+			if owned.Err() != nil {
+				end(context.Cause(owned))
+			}
+		}}, end
 	}
 	return t.ctx
+}
+
+// workContext returns the context for the work of a Do in the turn t.
+func (q *localQueues) workContext(ctx context.Context, t *turn) *workContext {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if t.held == nil { // another goroutine has unlocked the handle
+		return newWorkContext(ctx, ended(ErrLockReleased))
+	}
+	t.work = newWorkContext(ctx, q.owned(t))
+	return t.work
+}
+
+// owned returns a context that lasts while the session owns, so that one watch serves all turns. The
+// caller has mu.
+func (q *localQueues) owned(t *turn) context.Context {
+	owned := t.owner.context()
+	if c, ok := owned.(*ownedContext); ok && len(q.of[t.prefix]) > 1 {
+		c.watchNow()
+	}
+	return owned
 }
 
 // canPassOn reports whether the lock that o owns by held may be passed on to a goroutine with the

@@ -106,13 +106,10 @@ func (l *Locks) Do(ctx context.Context, name string, work func(context.Context, 
 	if err != nil {
 		return err
 	}
-	inner, cancel := during(ctx, held.owned)
-	detach := context.AfterFunc(held.owned, inner.check)
+	inner := newWorkContext(ctx, held.owned)
 	defer func() {
-		detach()
-		inner.check()
-		cancel(ErrLockReleased)
-		if err != nil && errors.Is(context.Cause(held.owned), ErrClosed) {
+		loss := inner.end(ErrLockReleased)
+		if err != nil && errors.Is(loss, ErrClosed) {
 			err = joinErrors(ErrClosed, err)
 		}
 		err = joinErrors(held.Release(context.WithoutCancel(ctx)), err)

@@ -6,8 +6,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-
-	"example.com/etcd/concurrency/internal/weakmap"
 )
 
 // slot is the state that all handles of one session share for one lock. They use the same key in
@@ -178,10 +176,10 @@ func (s *slot) endCleanup(err error) bool {
 // slots are those of one lease on one client.
 type slots struct {
 	client *clientState // finds the slots of a lease; kept alive, so that there are no others for this lease
+	local  localQueues
 
-	mu    sync.Mutex // guards the fields below and all slots; never held across a request
-	of    map[string]*slot
-	local weakmap.Map[string, localQueue] // of the LocalMutexes, by key
+	mu sync.Mutex // guards the fields below and all slots; never held across a request
+	of map[string]*slot
 }
 
 // at calls f with the slot of the key, under the mutex. f must not make requests. An unused slot is
@@ -198,13 +196,6 @@ func (s *slots) at(key string, f func(*slot)) {
 	if p.idle() {
 		delete(s.of, key)
 	}
-}
-
-// localQueue returns the queue that all LocalMutexes with the key share.
-func (s *slots) localQueue(key string) *localQueue {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.local.Get(key, func() *localQueue { return &localQueue{} })
 }
 
 // uses reports whether a handle holds the key or acquires it, or another key with the same number
