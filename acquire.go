@@ -126,8 +126,8 @@ func (a *acquisition) report(err error, release func()) {
 // ticket, and those ahead.
 //
 // It returns [ErrLocked] if the join does not wait and others own. If no response has come, the
-// view is empty, because the slot remembers that a ticket may exist. After any other error the view
-// has the ticket that exists.
+// view may be empty, because the slot remembers that a ticket may exist. After any other error the
+// view has the ticket that exists.
 func (q queue) join(ctx context.Context, txn join) (v view, err error) {
 	for {
 		var found *mvccpb.KeyValue
@@ -163,22 +163,43 @@ func (q queue) join(ctx context.Context, txn join) (v view, err error) {
 // joinOnce sends the transaction until a server responds. It also returns the participant's key if
 // that existed.
 func (q queue) joinOnce(ctx context.Context, txn join) (v view, found *mvccpb.KeyValue, err error) {
+	var short view
+	send := q.joinFull
 	if q.batcher != nil && !txn.onlyIfFree {
-		return q.joinBatched(ctx, txn)
+		send = q.joinBatched
+		q.batcher.IfQuiet(func() { short, err = q.joinShort(ctx, &txn) })
+	} else {
+		short, err = q.joinShort(ctx, &txn)
 	}
+	if err != nil || short.owns() {
+		return short, nil, err
+	}
+	if v, found, err = send(ctx, txn); err != nil {
+		return short, nil, err
+	}
+	q.session.streak.record(found == nil && v.mine != ticket{} && len(v.ahead) == 0)
+	return v, found, nil
+}
+
+// joinFull is [queue.joinOnce] in one request, whoever is in the queue.
+func (q queue) joinFull(ctx context.Context, txn join) (v view, found *mvccpb.KeyValue, err error) {
 	l := q.lease()
 	resp, err := request(ctx, l, func(ctx context.Context) (*v3.TxnResponse, error) {
-		resp, err := l.client.Txn(ctx).If(txn.conditions()...).Then(txn.then()...).Else(txn.otherwise()...).Commit()
-		if err != nil && !retry.Answered(err) {
-			q.expectLateJoin()
-		}
-		return resp, err
+		return q.joinSent(l.client.Txn(ctx).If(txn.conditions()...).Then(txn.then()...).Else(txn.otherwise()...).Commit())
 	})
 	if err != nil {
 		return view{}, nil, err
 	}
 	v, found = txn.joined(resp)
 	return v, found, nil
+}
+
+// joinSent passes on the result of one attempt to join, and remembers if it may still be applied.
+func (q queue) joinSent(resp *v3.TxnResponse, err error) (*v3.TxnResponse, error) {
+	if err != nil && !retry.Answered(err) {
+		q.expectLateJoin()
+	}
+	return resp, err
 }
 
 // resumeTicket continues with a ticket of the session that a join has found. It reads who is ahead,

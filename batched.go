@@ -47,7 +47,7 @@ func commit(ctx context.Context, kv v3.KV, ops []v3.Op) (*v3.TxnResponse, error)
 	return &v3.TxnResponse{Header: resp.Del().Header, Responses: []*pb.ResponseOp{{Response: deleted}}}, nil
 }
 
-// joinBatched is [queue.joinOnce] for a queue with a Batcher. A retry puts the key again, which
+// joinBatched is [queue.joinFull] for a queue with a Batcher. A retry puts the key again, which
 // keeps its create revision.
 func (q queue) joinBatched(ctx context.Context, txn join) (v view, found *mvccpb.KeyValue, err error) {
 	r := q.batcher.Do(ctx, q.prefix, txn.then(v3.WithPrevKV()))

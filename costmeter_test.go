@@ -38,14 +38,14 @@ type costMeter struct {
 }
 
 // meteredClient returns a client and its meter. With a password, it logs in as root.
-func meteredClient(b *virtual.Bubble, name, password string) (*clientv3.Client, *costMeter) {
+func meteredClient(b *virtual.Bubble, name, password string, before ...grpc.UnaryClientInterceptor) (*clientv3.Client, *costMeter) {
 	_, network := b.Client(name)
 	core, logs := observer.New(zap.InfoLevel)
 	m := &costMeter{network: network, logs: logs}
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{"virtual"}, Username: "root", Password: password, Logger: zap.New(core),
 		DialOptions: []grpc.DialOption{
-			grpc.WithChainUnaryInterceptor(m.invoke), grpc.WithChainStreamInterceptor(m.newStream),
+			grpc.WithChainUnaryInterceptor(append(before, m.invoke)...), grpc.WithChainStreamInterceptor(m.newStream),
 			grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
 				return nil, errors.New("the virtual network has no connections")
 			}),

@@ -41,7 +41,8 @@ func ResumeMutex(s *Session, pfx string, myKey string, myRev int64) *Mutex {
 // lock.
 //
 // It makes one request, which is retried after transient errors until ctx or the lease ends. Its
-// other errors, and what a failed call may leave behind, are those of [Mutex.Lock].
+// other errors, what a failed call may leave behind, and the rare case of a second request are
+// those of [Mutex.Lock].
 func (m *Mutex) TryLock(ctx context.Context) error {
 	return m.lock(ctx, m.queue, m.queue.lockJoin().ifFree())
 }
@@ -70,7 +71,8 @@ func (m *Mutex) TryLock(ctx context.Context) error {
 //
 // Lock makes one request if the lock is free. Waiting takes one watch, which is used again by the
 // next wait. It takes one more request if more than 7 keys are ahead, or if others write to the
-// store before the watch has begun.
+// store before the watch has begun. A session whose locks are nearly always free sends a cheaper
+// request first, and so needs one more for the rare lock that is not.
 func (m *Mutex) Lock(ctx context.Context) error {
 	return m.lock(ctx, m.queue, m.queue.lockJoin())
 }

@@ -58,16 +58,16 @@ func (q queue) removeAfterLoss(ctx context.Context, t ticket) {
 	if l.revoked.Load() {
 		return
 	}
-	present, then, els := q.removal(t)
 	remove := func(ctx context.Context) {
 		// After a permanent error the key expires with the lease.
 		_, _ = retry.Call(ctx, l.state.caller(l.patience(), nil), func(ctx context.Context) (*v3.TxnResponse, error) {
-			return l.client.Txn(ctx).If(present...).Then(then...).Else(els...).Commit()
+			return q.sendRemoval(ctx, t)
 		})
 	}
 	bound, cancel := context.WithTimeout(ctx, cleanUpWait)
 	defer cancel()
-	defer context.AfterFunc(l.client.Ctx(), cancel)()
+	bound, stop := retry.UntilClosed(bound, l.client)
+	defer stop()
 	remove(bound)
 	if bound.Err() != nil {
 		l.background(remove)
@@ -78,11 +78,9 @@ func (q queue) removeAfterLoss(ctx context.Context, t ticket) {
 // decided in the slot before. deletions counts the requests that may have deleted it. If the ticket
 // was gone already, remove returns [ErrSessionExpired].
 func (q queue) remove(ctx context.Context, t ticket, deletions *atomic.Int64) (*pb.ResponseHeader, error) {
-	l := q.lease()
-	present, then, els := q.removal(t)
-	resp, err := request(ctx, l, func(ctx context.Context) (*v3.TxnResponse, error) {
+	resp, err := request(ctx, q.lease(), func(ctx context.Context) (*v3.TxnResponse, error) {
 		deletions.Add(1)
-		return l.client.Txn(ctx).If(present...).Then(then...).Else(els...).Commit()
+		return q.sendRemoval(ctx, t)
 	})
 	switch {
 	case err != nil:
@@ -108,8 +106,17 @@ func (q queue) wasLost(ctx context.Context, h *hold) bool {
 	return q.verifiedLossCause(ctx) == ErrLeaseGone
 }
 
-// removal returns the transaction that deletes the ticket. It succeeds if the ticket was in all its
+// sendRemoval sends the transaction that deletes the ticket. It succeeds if the ticket was in all its
 // queues. Otherwise it deletes what is left.
+func (q queue) sendRemoval(ctx context.Context, t ticket) (*v3.TxnResponse, error) {
+	l := q.lease()
+	if kv := l.state.conn.Direct(); kv != nil && q.further == nil {
+		return kv.DeleteIfCreatedAt(ctx, t.key, t.rev)
+	}
+	present, then, els := q.removal(t)
+	return l.client.Txn(ctx).If(present...).Then(then...).Else(els...).Commit()
+}
+
 func (q queue) removal(t ticket) (present []v3.Cmp, then, els []v3.Op) {
 	for _, t := range q.tickets(t) {
 		present = append(present, t.exists())

@@ -26,6 +26,7 @@ type Session struct {
 	identity string // the value of the keys of its locks
 	slots    *slots // shared by all sessions on the lease
 	late     *lateJoins
+	streak   *freeStreak
 }
 
 // SessionOption configures [NewSession].
@@ -176,7 +177,7 @@ func open(ctx context.Context, client *v3.Client, o sessionOptions) (*Session, e
 	}
 	return &Session{
 		client: client, id: l.id, ctx: l.ctx, done: l.done, lease: l,
-		identity: o.identity, slots: l.state.slotsOf(l.id), late: &lateJoins{},
+		identity: o.identity, slots: l.state.slotsOf(l.id), late: &lateJoins{}, streak: &freeStreak{},
 	}, nil
 }
 

@@ -110,6 +110,15 @@ func (b *Batcher) Do(ctx context.Context, prefix string, ops []v3.Op) Result {
 	return alone
 }
 
+// IfQuiet calls send, which sends a request that can't be shared, unless so many calls are in
+// progress that sharing pays. It counts as one of them.
+func (b *Batcher) IfQuiet(send func()) {
+	defer b.calls.Add(-1)
+	if b.calls.Add(1) <= maxAlone {
+		send()
+	}
+}
+
 // add adds the call to a batch. If it returns nil, the caller has to send a request of its own.
 func (b *Batcher) add(c *call) *batch {
 	b.mu.Lock()

@@ -147,3 +147,17 @@ func TestBatcher_LearnsTheLimit(t *testing.T) {
 		require.Len(t, f.requests, 5)
 	})
 }
+
+func TestBatcher_IfQuiet(t *testing.T) {
+	b := New(nil)
+	for range 2 {
+		inProgress := 0
+		var send func()
+		send = func() {
+			inProgress++
+			b.IfQuiet(send)
+		}
+		b.IfQuiet(send)
+		require.Equal(t, maxAlone, inProgress)
+	}
+}

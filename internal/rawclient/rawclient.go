@@ -26,12 +26,13 @@ type Client struct {
 	client *v3.Client
 
 	ownKV, rawKV v3.KV // nil if the program had replaced client.KV
+	direct       *Direct
 	redial       redialState
 }
 
 // New returns a Client for client.
 func New(client *v3.Client) *Client {
-	c := &Client{client: client}
+	c := &Client{client: client, direct: newDirect(client.KV)}
 	if conn := client.ActiveConnection(); conn != nil && sameImplementation(client.KV, stockKV) {
 		c.ownKV = client.KV
 		c.rawKV = v3.NewKVFromKVClient(pb.NewKVClient(conn), client)

@@ -1,0 +1,66 @@
+package rawclient
+
+import (
+	"context"
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	v3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/namespace"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+)
+
+func TestDirect_SendsWhatTxnSends(t *testing.T) {
+	var last string
+	record := func(_ context.Context, method string, req, _ any, _ *grpc.ClientConn, _ grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		require.Contains(t, opts, grpc.MaxCallSendMsgSize(1234))
+		last = fmt.Sprint(method, req, len(opts))
+		return rpctypes.ErrGRPCLeaseNotFound
+	}
+	client, err := v3.New(v3.Config{
+		Endpoints: []string{serve(t, nil)}, Logger: zap.NewNop(), MaxCallSendMsgSize: 1234,
+		DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(record)},
+	})
+	require.NoError(t, err)
+	defer client.Close()
+	sent := func(_ *v3.TxnResponse, err error) string {
+		require.Equal(t, rpctypes.ErrLeaseNotFound, err)
+		return last
+	}
+	plain := client.KV
+	for _, kv := range []v3.KV{plain, namespace.NewKV(plain, "\xff"), namespace.NewKV(namespace.NewKV(plain, "a/"), "b/")} {
+		client.KV = kv
+		ctx, direct := t.Context(), New(client).Direct()
+		for _, prefix := range []string{"/", "name/", "\x00\xff//"} {
+			key := prefix + "7"
+			empty := v3.Compare(v3.CreateRevision(prefix), "=", 0).WithPrefix()
+			require.Equal(t,
+				sent(kv.Txn(ctx).If(empty).Then(v3.OpPut(key, "value", v3.WithLease(7))).Commit()),
+				sent(direct.PutIfEmpty(ctx, prefix, key, "value", 7)))
+			require.Equal(t,
+				sent(kv.Txn(ctx).If(v3.Compare(v3.CreateRevision(key), "=", 3)).Then(v3.OpDelete(key)).Commit()),
+				sent(direct.DeleteIfCreatedAt(ctx, key, 3)))
+		}
+	}
+}
+
+func TestDirect_BypassesNoWrapper(t *testing.T) {
+	client, _ := leaderless(t)
+	before := New(client)
+	require.NotNil(t, before.Direct())
+	wrapper := struct {
+		v3.KV
+
+		incomparable []int
+	}{client.KV, nil}
+	below := v3.NewKVFromKVClient(struct{ pb.KVClient }{}, client)
+	for _, kv := range []v3.KV{wrapper, &wrapper, below, namespace.NewKV(wrapper, "a/"), nil} {
+		client.KV = kv
+		require.Nil(t, before.Direct())
+		require.Nil(t, New(client).Direct())
+	}
+}
