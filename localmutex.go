@@ -77,7 +77,7 @@ func (m *LocalMutex) Unlock(ctx context.Context) error {
 		return ErrLockReleased
 	}
 	ended, err := m.local().unlock(ctx, t, func(held *hold) error {
-		_, err := t.owner.release(ctx, held, false)
+		_, err := t.owner.release(ctx, held, byUnlock)
 		return err
 	})
 	if !ended {

@@ -644,7 +644,7 @@ func TestLocalMutexOfAnOrphanedSessionIsNotPassedOn(t *testing.T) {
 		rival := concurrency.NewMutex(session(t, outside), "lock")
 		require.NoError(t, rival.Lock(ctx)) // the lease has expired
 		require.NoError(t, m.Unlock(ctx))
-		require.ErrorIs(t, next.Wait(t), concurrency.ErrSessionExpired) // the rival has the lock
+		requireExpired(t, next.Wait(t)) // the rival has the lock
 		require.NoError(t, rival.Unlock(ctx))
 	})
 }

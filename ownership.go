@@ -67,7 +67,7 @@ func (o *ownership) acquire(ctx context.Context, a *acquisition) (h *hold, err e
 	a.report(err, func() {
 		bound, cancel := lingering(ctx)
 		defer cancel()
-		_, _ = a.release(bound, h, false)
+		_, _ = a.release(bound, h, byUnlock)
 	})
 	return h, err
 }
@@ -107,10 +107,10 @@ func goroutineID() string {
 }
 
 // release cancels the context of held and then releases it, see [queue.release].
-func (o *ownership) release(ctx context.Context, held *hold, all bool) (*pb.ResponseHeader, error) {
+func (o *ownership) release(ctx context.Context, held *hold, kind releaseKind) (*pb.ResponseHeader, error) {
 	checkContext(ctx)
 	o.endContext(held)
-	header, err := o.queue.release(ctx, held, all)
+	header, err := o.queue.release(ctx, held, kind)
 	// After another error the handle keeps the hold, so that the release can be retried.
 	if err == nil || err == ErrSessionExpired {
 		o.drop(held)
@@ -124,7 +124,7 @@ func (o *ownership) unlock(ctx context.Context, q queue) error {
 	if held == nil || held.key != q.key() {
 		return ErrLockReleased
 	}
-	_, err := o.release(ctx, held, false)
+	_, err := o.release(ctx, held, byUnlock)
 	if err == ErrSessionExpired {
 		return nil
 	}

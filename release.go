@@ -10,12 +10,21 @@ import (
 	"example.com/etcd/concurrency/internal/retry"
 )
 
+// releaseKind says who asks for a release.
+type releaseKind int
+
+const (
+	byUnlock releaseKind = iota // ends one hold
+	byDo                        // ends one hold, and has to know whether it was lost
+	byResign                    // ends all holds of the grant
+)
+
 // release ends a hold, or all holds of its grant, and deletes the ticket if none is left. For the
 // results see [queue.leave]. It may be called again after an error.
-func (q queue) release(ctx context.Context, h *hold, all bool) (header *pb.ResponseHeader, err error) {
-	trace, last := q.slots().release(h, all)
+func (q queue) release(ctx context.Context, h *hold, kind releaseKind) (header *pb.ResponseHeader, err error) {
+	trace, last := q.slots().release(h, kind == byResign)
 	if last {
-		header, err = q.leave(ctx, h)
+		header, err = q.leave(ctx, h, kind)
 	}
 	if err != ErrSessionExpired {
 		trace.await(trace.released(ctx, err))
@@ -28,7 +37,7 @@ func (q queue) release(ctx context.Context, h *hold, all bool) (header *pb.Respo
 // leave deletes the ticket of h, as [slots.release] has decided. It returns [ErrSessionExpired] if
 // the ownership was lost before, with a header if a server has found the key gone. After any other
 // error the deletion continues in the background, because the ticket blocks everybody behind it.
-func (q queue) leave(ctx context.Context, h *hold) (header *pb.ResponseHeader, err error) {
+func (q queue) leave(ctx context.Context, h *hold, kind releaseKind) (header *pb.ResponseHeader, err error) {
 	l, g := q.lease(), h.grant
 	l.use()
 	defer l.unuse()
@@ -37,7 +46,7 @@ func (q queue) leave(ctx context.Context, h *hold) (header *pb.ResponseHeader, e
 	} else {
 		header, err = q.remove(ctx, g.ticket, &g.deletions)
 	}
-	if err == ErrSessionExpired && header != nil && !q.wasLost(ctx, h) {
+	if err == ErrSessionExpired && header != nil && !q.wasLost(ctx, h, kind) {
 		err = nil
 	}
 	failed := err != nil && err != ErrSessionExpired
@@ -94,12 +103,12 @@ func (q queue) remove(ctx context.Context, t ticket, deletions *atomic.Int64) (*
 
 // wasLost reports whether a ticket that a deletion has found gone was lost. If another request of
 // this process may have deleted it, only a lease that is gone too shows that.
-func (q queue) wasLost(ctx context.Context, h *hold) bool {
+func (q queue) wasLost(ctx context.Context, h *hold, kind releaseKind) bool {
 	if h.deletions.Load() == 0 {
 		return true
 	}
-	if h.plain {
-		return false // not worth a request, because Unlock reports no loss
+	if kind != byDo {
+		return false // not worth a request, because the caller reports no loss
 	}
 	ctx, cancel := context.WithTimeout(ctx, cleanUpWait)
 	defer cancel()
