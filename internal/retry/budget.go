@@ -18,8 +18,8 @@ const (
 //
 // A client cannot tell a slow cluster from an unresponsive member until it has tried. If an extra
 // request gets a prompt response, the cluster has capacity, and the budget gains two tokens. The
-// number of calls that get past an unresponsive member therefore doubles with each round trip. On a
-// slow cluster extra requests are slow too, and the budget stays empty.
+// number of calls that get past an unresponsive member therefore doubles with each round trip. A slow
+// response shows the opposite, and empties the budget.
 type budget struct {
 	spent chan struct{} // one element for each missing token; blocked senders are served in order
 
@@ -27,6 +27,15 @@ type budget struct {
 	responses int
 	latency   time.Duration // of the last response
 	lastSpent time.Time
+}
+
+// newBudget returns a budget of one token. Clients often start together, and the budgets of all of
+// them would otherwise hit a slow cluster at once.
+func newBudget() *budget {
+	b := &budget{spent: make(chan struct{}, maxTokens)}
+	b.empty()
+	b.refund()
+	return b
 }
 
 // spend waits for permission to send an extra request for a call that began at the given time. It
@@ -85,6 +94,17 @@ func (b *budget) earn(latency time.Duration, helped bool) {
 		b.refund()
 	} else if b.responses%responsesPerToken == 0 {
 		b.refund()
+	}
+}
+
+// empty takes all tokens.
+func (b *budget) empty() {
+	for {
+		select {
+		case b.spent <- struct{}{}:
+		default:
+			return
+		}
 	}
 }
 

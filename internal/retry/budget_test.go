@@ -52,6 +52,25 @@ func TestBudget_SlowServer(t *testing.T) {
 	}
 }
 
+// A fleet has many clients with few calls each, so what a client may waste at first counts.
+func TestBudget_NewClientWastesOneHedge(t *testing.T) {
+	for _, goroutines := range []int{1, 10} {
+		synctest.Test(t, func(t *testing.T) {
+			ratio := load(t, newCaller(10*time.Second), goroutines, 10/goroutines, respondAfter(5*time.Second))
+			require.LessOrEqual(t, ratio, 1.2)
+		})
+	}
+}
+
+func TestBudget_SlowResponseEmptiesIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		caller := newCaller(10 * time.Second)
+		load(t, caller, 1, maxTokens*responsesPerToken, respondAfter(time.Millisecond))
+		require.Empty(t, caller.Client.budget.spent, "the budget is full")
+		require.LessOrEqual(t, load(t, caller, 1, 10, respondAfter(5*time.Second)), 1.2)
+	})
+}
+
 // Like etcd, this server goes on working on a request that has timed out.
 func TestBudget_BacklogOfTimeoutsDrains(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

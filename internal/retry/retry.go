@@ -33,12 +33,12 @@ func HedgeAfter(patience time.Duration) time.Duration { return patience / 3 }
 type Client struct {
 	*rawclient.Client
 
-	budget budget
+	budget *budget
 }
 
-// NewClient returns a Client with a full budget.
+// NewClient returns a Client with a budget of its own.
 func NewClient(client *v3.Client) *Client {
-	return &Client{Client: rawclient.New(client), budget: budget{spent: make(chan struct{}, maxTokens)}}
+	return &Client{Client: rawclient.New(client), budget: newBudget()}
 }
 
 // Caller configures [Call]. Any number of calls may use it concurrently.
@@ -167,7 +167,11 @@ func (c *call[R]) finish(resp R, err error, latency time.Duration, paid bool) {
 	if !c.done {
 		c.done, c.resp, c.err = true, resp, err
 		c.cancel()
-		c.caller.Client.budget.earn(latency, paid && latency < HedgeAfter(c.caller.Patience)/2)
+		budget, slow := c.caller.Client.budget, HedgeAfter(c.caller.Patience)
+		if latency > slow {
+			budget.empty()
+		}
+		budget.earn(latency, paid && latency < slow/2)
 	}
 }
 
