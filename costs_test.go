@@ -318,15 +318,17 @@ func TestCosts_LinearInWaiters(t *testing.T) {
 	}
 	for name, kinds := range queues {
 		t.Run(name, func(t *testing.T) {
-			few := 20
+			few, each := 20, traffic{requests: 3, events: 11}
 			if name == "FivePermits" {
-				few = 60 // the head is longer
+				few, each = 60, traffic{requests: 4, events: 36} // the head is longer
 			}
 			many := 10 * few
 			short, long := drainQueue(t, kinds, few), drainQueue(t, kinds, many)
 			t.Logf("%d waiters: %+v; %d waiters: %+v", few, short, many, long)
 			assert.LessOrEqual(t, long.requests, maxFactor*short.requests, "requests")
 			assert.LessOrEqual(t, long.events, maxFactor*short.events, "events")
+			assert.LessOrEqual(t, long.requests, many*each.requests, "requests per waiter")
+			assert.LessOrEqual(t, long.events, many*each.events, "events per waiter")
 		})
 	}
 }
