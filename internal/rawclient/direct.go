@@ -2,12 +2,10 @@ package rawclient
 
 import (
 	"context"
-	"reflect"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
-	"go.etcd.io/etcd/client/v3/namespace"
 	"google.golang.org/grpc"
 )
 
@@ -20,14 +18,9 @@ type Direct struct {
 	namespace string
 }
 
-var namespacedKV = reflect.TypeOf(namespace.NewKV(nil, ""))
-
 func newDirect(api v3.KV) *Direct {
 	d := &Direct{api: api}
-	for reflect.TypeOf(api) == namespacedKV && field(api, "pfx").Kind() == reflect.String {
-		d.namespace = field(api, "pfx").String() + d.namespace
-		api = fieldAs[v3.KV](api, "KV")
-	}
+	api, d.namespace = withoutNamespaces(api, namespacedKV)
 	d.remote, d.opts = fieldAs[pb.KVClient](api, "remote"), fieldAs[[]grpc.CallOption](api, "callOpts")
 	if !sameImplementation(api, stockKV) || d.opts == nil {
 		return nil

@@ -8,7 +8,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	v3 "go.etcd.io/etcd/client/v3"
-	"go.etcd.io/etcd/client/v3/namespace"
 )
 
 // Lease returns the client's Lease API, if possible without retries.
@@ -23,7 +22,7 @@ func (c *Client) Lease() v3.Lease {
 // LeaseService returns the gRPC service behind client.Lease, or nil if the program has replaced
 // either of them. It may use the connection of another client, from which the Lease was borrowed.
 func (c *Client) LeaseService() pb.LeaseClient {
-	api := withoutNamespaces(c.client.Lease)
+	api := c.innerLease()
 	if !sameImplementation(api, stockLease) {
 		return nil
 	}
@@ -33,7 +32,7 @@ func (c *Client) LeaseService() pb.LeaseClient {
 // LeaseReplaced reports whether the program has replaced or wrapped client.Lease, other than with a
 // namespace.
 func (c *Client) LeaseReplaced() bool {
-	return reflect.TypeOf(withoutNamespaces(c.client.Lease)) != reflect.TypeOf(stockLease)
+	return reflect.TypeOf(c.innerLease()) != reflect.TypeOf(stockLease)
 }
 
 // LeaseCtx returns a context that is canceled by client.Lease.Close. It is never canceled if the
@@ -42,7 +41,7 @@ func (c *Client) LeaseCtx() context.Context {
 	if c.LeaseReplaced() {
 		return context.Background()
 	}
-	api := withoutNamespaces(c.client.Lease)
+	api := c.innerLease()
 	return cmp.Or(fieldAs[context.Context](api, "stopCtx"), context.Background())
 }
 
@@ -52,13 +51,9 @@ func (c *Client) StreamsMayLogIn() bool {
 	return c.client.Username != "" || c.client.ActiveConnection() == nil && c.LeaseService() != nil
 }
 
-var namespaced = reflect.TypeOf(namespace.NewLease(nil, ""))
-
-// withoutNamespaces unwraps api. A namespace changes only which keys TimeToLive lists.
-func withoutNamespaces(api v3.Lease) v3.Lease {
-	for reflect.TypeOf(api) == namespaced {
-		api = fieldAs[v3.Lease](api, "Lease")
-	}
+// innerLease returns client.Lease without namespaces, which change only which keys TimeToLive lists.
+func (c *Client) innerLease() v3.Lease {
+	api, _ := withoutNamespaces(c.client.Lease, namespacedLease)
 	return api
 }
 

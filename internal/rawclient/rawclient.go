@@ -13,6 +13,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	v3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -63,13 +64,13 @@ func (c *Client) KV() v3.KV {
 	return c.client.KV
 }
 
-// NewWatcher returns another Watcher on the client's connection, or nil if the program has replaced
-// client.Watcher.
-func (c *Client) NewWatcher() v3.Watcher {
-	if c.client.ActiveConnection() == nil || !sameImplementation(c.client.Watcher, stockWatcher) {
-		return nil
-	}
-	return v3.NewWatcher(c.client)
+// WatchPrefix returns the prefix that client.Watcher adds to each key. It reports false if the Watcher
+// may do more than that and watch on the client's connection, because the program has replaced it.
+func (c *Client) WatchPrefix() (prefix string, ok bool) {
+	api, prefix := withoutNamespaces(c.client.Watcher, namespacedWatcher)
+	conn := c.client.ActiveConnection()
+	return prefix, conn != nil && sameImplementation(api, stockWatcher) &&
+		fieldAs[*grpc.ClientConn](fieldAs[pb.WatchClient](api, "remote"), "cc") == conn
 }
 
 // The implementations that v3.New installs.

@@ -66,11 +66,21 @@ func TestClient_SendsRequestsOnce(t *testing.T) {
 	require.EqualValues(t, 2, requests.Load())
 }
 
-func TestClient_NewWatcher(t *testing.T) {
+func TestClient_WatchPrefix(t *testing.T) {
 	client, _ := leaderless(t)
-	require.NotNil(t, New(client).NewWatcher())
-	client.Watcher = namespace.NewWatcher(client.Watcher, "name/")
-	require.Nil(t, New(client).NewWatcher())
+	other, _ := leaderless(t)
+	own := client.Watcher
+	for want, w := range map[string]v3.Watcher{"": own, "a/b/": namespace.NewWatcher(namespace.NewWatcher(own, "a/"), "b/")} {
+		client.Watcher = w
+		prefix, ok := New(client).WatchPrefix()
+		require.True(t, ok)
+		require.Equal(t, want, prefix)
+	}
+	for _, w := range []v3.Watcher{other.Watcher, struct{ v3.Watcher }{own}} {
+		client.Watcher = namespace.NewWatcher(w, "a/")
+		_, ok := New(client).WatchPrefix()
+		require.False(t, ok)
+	}
 }
 
 func TestTooLargeToSend(t *testing.T) {

@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"bytes"
 	"context"
 	"math"
 	"reflect"
@@ -18,7 +19,8 @@ import (
 // It creates one watch at a time, because a response does not name its request, and a gRPC proxy
 // responds out of order.
 type direct struct {
-	wake chan struct{} // signaled when there may be something to send
+	prefix string        // of the client's namespace
+	wake   chan struct{} // signaled when there may be something to send
 
 	mu       sync.Mutex // guards the fields below and those of the watches
 	waiting  []*directWatch
@@ -35,8 +37,8 @@ type directWatch struct {
 }
 
 // newDirect opens a stream that lasts until ctx is canceled or it breaks, and then calls ended.
-func newDirect(ctx context.Context, conn *grpc.ClientConn, ended func()) *direct {
-	d := &direct{wake: make(chan struct{}, 1), active: make(map[int64]*directWatch)}
+func newDirect(ctx context.Context, conn *grpc.ClientConn, prefix string, ended func()) *direct {
+	d := &direct{prefix: prefix, wake: make(chan struct{}, 1), active: make(map[int64]*directWatch)}
 	go func() {
 		defer ended()
 		// The client logs an error if the stream is canceled during the login.
@@ -104,7 +106,7 @@ func (d *direct) due() (reqs []*pb.WatchRequest) {
 		d.waiting = d.waiting[1:]
 		if !w.canceled {
 			d.creating = w
-			reqs = append(reqs, createRequest(w.spec))
+			reqs = append(reqs, d.createRequest(w.spec))
 		}
 	}
 	for _, id := range d.obsolete {
@@ -122,7 +124,7 @@ func (d *direct) receive(stream pb.Watch_WatchClient) {
 			return
 		}
 		if w := d.route(resp); w != nil {
-			w.handle(clientResponse(resp))
+			w.handle(d.clientResponse(resp))
 		}
 	}
 }
@@ -150,9 +152,14 @@ func (d *direct) route(resp *pb.WatchResponse) *directWatch {
 	return w
 }
 
-func createRequest(s spec) *pb.WatchRequest {
+func (d *direct) createRequest(s spec) *pb.WatchRequest {
 	op := v3.OpGet(s.key, s.opts...)
-	req := &pb.WatchCreateRequest{Key: op.KeyBytes(), RangeEnd: op.RangeBytes(), StartRevision: s.from}
+	req := &pb.WatchCreateRequest{Key: append([]byte(d.prefix), op.KeyBytes()...), StartRevision: s.from}
+	if end := string(op.RangeBytes()); end == "\x00" { // all further keys
+		req.RangeEnd = []byte(v3.GetPrefixRangeEnd(d.prefix))
+	} else if end != "" {
+		req.RangeEnd = []byte(d.prefix + end)
+	}
 	// Older clients have no accessor for the filter. It is set if setting it changes nothing.
 	filtered := op
 	v3.WithFilterPut()(&filtered)
@@ -162,9 +169,10 @@ func createRequest(s spec) *pb.WatchRequest {
 	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: req}}
 }
 
-func clientResponse(resp *pb.WatchResponse) v3.WatchResponse {
+func (d *direct) clientResponse(resp *pb.WatchResponse) v3.WatchResponse {
 	out := v3.WatchResponse{Created: resp.Created, Canceled: resp.Canceled || resp.CompactRevision != 0}
 	for _, ev := range resp.Events {
+		ev.Kv.Key = bytes.TrimPrefix(ev.Kv.Key, []byte(d.prefix))
 		out.Events = append(out.Events, (*v3.Event)(ev))
 	}
 	h := resp.Header

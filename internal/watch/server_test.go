@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	v3 "go.etcd.io/etcd/client/v3"
-	"go.etcd.io/etcd/client/v3/namespace"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
@@ -106,7 +105,7 @@ func TestStream_IsReused(t *testing.T) {
 		withServer(t, func(t *testing.T, f *fixture) {
 			f.client.Username = "user"
 			if replaced {
-				f.client.Watcher = namespace.NewWatcher(f.client.Watcher, "space/")
+				f.client.Watcher = struct{ v3.Watcher }{f.client.Watcher}
 			}
 			release := f.Retain()
 			for i := range 10 {
@@ -164,7 +163,7 @@ func TestStream_BurstsOfSuccessiveUsersLogInOnce(t *testing.T) {
 func TestStream_EndsWithAReplacedWatcher(t *testing.T) {
 	withServer(t, func(t *testing.T, f *fixture) {
 		owner := v3.NewWatcher(f.client)
-		f.client.Watcher, f.client.Username = namespace.NewWatcher(owner, "space/"), "user"
+		f.client.Watcher, f.client.Username = struct{ v3.Watcher }{owner}, "user"
 		defer f.Retain()()
 		f.watchBriefly(t.Context())
 		require.NoError(t, owner.Close())

@@ -163,8 +163,8 @@ func (ws *Watches) open(first spec, g group, md metadata.MD) *stream {
 		defer ws.mu.Unlock()
 		st.closeIfIdle()
 	})
-	if ws.conn.NewWatcher() != nil {
-		st.transport = newDirect(st.ctx, ws.client.ActiveConnection(), func() { st.abort(disconnected) })
+	if prefix, ok := ws.conn.WatchPrefix(); ok {
+		st.transport = newDirect(st.ctx, ws.client.ActiveConnection(), prefix, func() { st.abort(disconnected) })
 		st.reusable = true
 	} else {
 		st.transport = wrapped{ws.client.Watcher, md}

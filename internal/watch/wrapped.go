@@ -7,8 +7,8 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// wrapped is the transport of a client whose Watcher the program has replaced, for example to add a
-// namespace. It needs a goroutine for each watch. It does not notice a lost connection, because
+// wrapped is the transport of a client whose Watcher the program has replaced, for example to add
+// tracing. It needs a goroutine for each watch. It does not notice a lost connection, because
 // etcd's client resumes the watches.
 type wrapped struct {
 	watcher v3.Watcher

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
 )
@@ -37,14 +38,14 @@ var (
 	}}
 
 	mutexDo = locker{"Mutex.Do", func(b *testing.B, c cluster) lockFunc {
-		s := newSession(b, c)
+		s := newSession(b, c.client(b))
 		return func(ctx context.Context, name string, work func()) error {
 			return concurrency.NewMutex(s, name).Do(ctx, func(context.Context) error { work(); return nil })
 		}
 	}}
 
 	localMutexDo = locker{"LocalMutex.Do", func(b *testing.B, c cluster) lockFunc {
-		s := newSession(b, c)
+		s := newSession(b, c.client(b))
 		return func(ctx context.Context, name string, work func()) error {
 			return concurrency.NewLocalMutex(s, name).Do(ctx, func(context.Context) error { work(); return nil })
 		}
@@ -89,8 +90,8 @@ func hold(ctx context.Context, m mutex, work func()) error {
 	return m.Unlock(ctx)
 }
 
-func newSession(b *testing.B, c cluster) *concurrency.Session {
-	s, err := concurrency.NewSession(c.client(b))
+func newSession(b *testing.B, client *clientv3.Client) *concurrency.Session {
+	s, err := concurrency.NewSession(client)
 	require.NoError(b, err)
 	b.Cleanup(func() { require.NoError(b, s.Close()) })
 	return s

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/namespace"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
@@ -28,14 +30,26 @@ func liveMemory() (heap, stacks float64) {
 type acquireFunc func(name string) (held context.Context, release func(context.Context) error)
 
 var holders = map[string]func(*testing.B, cluster) acquireFunc{
-	"Mutex": func(b *testing.B, c cluster) acquireFunc {
-		s := newSession(b, c)
-		return func(name string) (context.Context, func(context.Context) error) {
-			m := concurrency.NewMutex(s, name)
-			require.NoError(b, m.Lock(b.Context()))
-			return m.Ctx(), m.Unlock
-		}
+	"Mutex": func(b *testing.B, c cluster) acquireFunc { return holdMutex(b, c.client(b)) },
+	"namespaced": func(b *testing.B, c cluster) acquireFunc {
+		client := c.client(b)
+		client.KV, client.Watcher = namespace.NewKV(client.KV, "app/"), namespace.NewWatcher(client.Watcher, "app/")
+		return holdMutex(b, client)
 	},
+	"wrapped": func(b *testing.B, c cluster) acquireFunc {
+		client := c.client(b)
+		client.Watcher = struct{ clientv3.Watcher }{client.Watcher}
+		return holdMutex(b, client)
+	},
+}
+
+func holdMutex(b *testing.B, client *clientv3.Client) acquireFunc {
+	s := newSession(b, client)
+	return func(name string) (context.Context, func(context.Context) error) {
+		m := concurrency.NewMutex(s, name)
+		require.NoError(b, m.Lock(b.Context()))
+		return m.Ctx(), m.Unlock
+	}
 }
 
 // BenchmarkScaleHeld reports the size of a held lock whose context is in use.
