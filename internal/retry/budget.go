@@ -26,6 +26,7 @@ type budget struct {
 	mu        sync.Mutex // guards the fields below
 	responses int
 	latency   time.Duration // of the last response
+	responded time.Time     // when it came
 	lastSpent time.Time
 }
 
@@ -71,7 +72,11 @@ func (b *budget) trySpend(began time.Time, least, most time.Duration) (wait time
 	select {
 	case b.spent <- struct{}{}:
 	default:
-		wait = min(max(2*b.latency, least), most) - min(time.Since(began), time.Since(b.lastSpent))
+		pause := 2 * b.latency
+		if began.Sub(b.responded) > pause { // the latency is out of date
+			pause = 0
+		}
+		wait = min(max(pause, least), most) - min(time.Since(began), time.Since(b.lastSpent))
 	}
 	if wait <= 0 {
 		b.lastSpent = time.Now()
@@ -87,7 +92,7 @@ func (b *budget) earn(latency time.Duration, helped bool) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.latency = latency
+	b.latency, b.responded = latency, time.Now()
 	b.responses++
 	if helped {
 		b.refund()

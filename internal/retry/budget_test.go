@@ -71,6 +71,22 @@ func TestBudget_SlowResponseEmptiesIt(t *testing.T) {
 	})
 }
 
+func TestBudget_ForgetsASlowResponse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		caller := newCaller(9 * time.Second)
+		load(t, caller, 1, 1, respondAfter(5*time.Second))
+		time.Sleep(11 * time.Second)
+		began := time.Now()
+		load(t, caller, 1, 1, func(ctx context.Context) error {
+			if time.Since(began) == 0 {
+				<-ctx.Done()
+			}
+			return ctx.Err()
+		})
+		require.LessOrEqual(t, time.Since(began), HedgeAfter(caller.Patience))
+	})
+}
+
 // Like etcd, this server goes on working on a request that has timed out.
 func TestBudget_BacklogOfTimeoutsDrains(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
