@@ -648,3 +648,20 @@ func TestLocalMutexOfAnOrphanedSessionIsNotPassedOn(t *testing.T) {
 		require.NoError(t, rival.Unlock(ctx))
 	})
 }
+
+func TestLocalMutex_SlowReleaseOfAnotherLockDoesNotCount(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		ctx := t.Context()
+		m, other := concurrency.NewLocalMutex(l.session, l.name), concurrency.NewLocalMutex(l.session, "other")
+		require.NoError(t, other.Lock(ctx))
+		l.network.Stall(time.Second)
+		require.NoError(t, other.Unlock(ctx))
+
+		require.NoError(t, m.Lock(ctx))
+		next := startBlocked(t, ctx, m.Lock)
+		require.NoError(t, m.Unlock(ctx))
+		require.NoError(t, next.Wait(t))
+		require.Zero(t, m.Seq(), "the lock was passed on")
+	})
+}

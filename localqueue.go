@@ -12,9 +12,8 @@ import (
 //
 // Its mutex is locked before those of an ownership, the slots and the lease.
 type localQueues struct {
-	mu       sync.Mutex         // guards the fields below and the turns; never held across a request
-	of       map[string][]*turn // by prefix; no queue is empty
-	duration time.Duration      // of the latest release
+	mu sync.Mutex         // guards the fields below and the turns; never held across a request
+	of map[string][]*turn // by prefix; no queue is empty
 }
 
 // turn is one use of a lock by a goroutine.
@@ -23,6 +22,7 @@ type turn struct {
 	handle   *LocalMutex
 	come     chan struct{} // closed when a turn that had to wait begins
 	passedOn bool          // the lock was passed on with the turn
+	duration time.Duration // of the lock's latest release; each turn hands it to the next
 
 	held     *hold     // nil before the goroutine has the lock, and after it has unlocked it
 	owner    *Mutex    // has acquired the lock from etcd, maybe for an earlier turn
@@ -49,7 +49,7 @@ func (q *localQueues) tryBegin(t *turn) bool {
 	if q.of[t.prefix] != nil {
 		return false
 	}
-	q.of[t.prefix] = []*turn{t}
+	q.of[t.prefix], t.duration = []*turn{t}, t.handle.duration
 	return true
 }
 
@@ -61,6 +61,7 @@ func (q *localQueues) begin(t *turn) (waits bool) {
 	turns := append(q.of[t.prefix], t)
 	q.of[t.prefix] = turns
 	if len(turns) == 1 {
+		t.duration = t.handle.duration
 		return false
 	}
 	t.enter()
@@ -113,7 +114,7 @@ func (q *localQueues) finish(ctx context.Context, t *turn) (held *hold, ended bo
 		t.work.interrupt(ErrLockReleased)
 	}
 	waiting := q.of[t.prefix][1:]
-	if len(waiting) == 0 || time.Since(t.since) > min(keepFactor*q.duration, maxKeep) ||
+	if len(waiting) == 0 || time.Since(t.since) > min(keepFactor*t.duration, maxKeep) ||
 		!t.owner.canPassOn(held, waiting[0].handle.mutex) {
 		return held, true
 	}
@@ -141,7 +142,7 @@ func (q *localQueues) unlock(ctx context.Context, t *turn, release func(*hold) e
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.duration = time.Since(began)
+	t.duration = time.Since(began)
 	return true, nil
 }
 
@@ -157,9 +158,10 @@ func (q *localQueues) next(t *turn) {
 	switch turns := q.of[t.prefix]; {
 	case turns == nil || turns[0] != t:
 	case len(turns) == 1:
+		t.handle.duration = t.duration
 		delete(q.of, t.prefix)
 	default:
-		turns[0] = nil
+		turns[0], turns[1].duration = nil, t.duration
 		q.of[t.prefix] = turns[1:]
 		close(turns[1].come)
 	}
