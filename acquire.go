@@ -177,7 +177,9 @@ func (q queue) joinOnce(ctx context.Context, txn join) (v view, found *mvccpb.Ke
 	if v, found, err = send(ctx, txn); err != nil {
 		return short, nil, err
 	}
-	q.session.streak.record(found == nil && v.mine != ticket{} && len(v.ahead) == 0)
+	if q.directKV() != nil {
+		q.session.streak.record(found == nil && v.mine != ticket{} && len(v.ahead) == 0)
+	}
 	return v, found, nil
 }
 

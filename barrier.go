@@ -311,7 +311,7 @@ func (d *DoubleBarrier) Leave(ctx context.Context) error {
 		return nil
 	}
 	r.deletions.Add(1)
-	_, err := d.queue.release(ctx, r.hold, byResign)
+	_, err := d.queue.release(ctx, r.hold, allHolds)
 	switch {
 	case err == ErrSessionExpired && r.deletions.Load() == 1: // otherwise an earlier Leave may have deleted it
 		return d.takenForDead(ctx, r)

@@ -45,11 +45,7 @@ var lockCosts = []operationCost{
 		require.NoError(t, h.try(t.Context()))
 		require.NoError(t, h.giveBack(t.Context()))
 	}},
-	{"TryLockBusy", tryKinds, traffic{requests: 1}, func(t *testing.T, l *lockTest, h holder) {
-		held := l.heldByOpponent(t)
-		require.ErrorIs(t, h.try(t.Context()), concurrency.ErrLocked)
-		require.NoError(t, held.giveBack(t.Context()))
-	}},
+	{"TryLockBusy", tryKinds, traffic{requests: 1}, tryBusy},
 	{"TryLastPermit+Release", nil, traffic{requests: 3}, func(t *testing.T, l *lockTest, _ holder) {
 		first, last := concurrency.NewSemaphore(session(t, l.outside), l.name, 2), l.permit(2)
 		require.NoError(t, first.Acquire(t.Context()))
@@ -69,6 +65,13 @@ var lockCosts = []operationCost{
 	{"LongDo", kindsNamed("MultiMutex"), traffic{requests: 2, watches: 2, events: 2, streams: 1, logins: 1}, doFor(200 * time.Millisecond)},
 	{"Wait+Unlock", kindsExcept("Reader", "LocksShared", "MultiMutex"), traffic{requests: 2, watches: 1, events: 2, streams: 1, logins: 1}, waitForOneHolder},
 	{"Wait+Unlock", kindsNamed("Reader", "LocksShared", "MultiMutex"), traffic{requests: 3, watches: 1, events: 1, streams: 1, logins: 1}, waitForOneHolder},
+	{"ManyFreeLocks", shortJoinKinds, traffic{requests: 2 * 30}, func(t *testing.T, _ *lockTest, h holder) {
+		takeRepeatedly(t, h, 30)
+	}},
+	{"FreeStreak+TryLockBusy", kindsNamed("Mutex"), traffic{requests: 2*longStreak + 2}, func(t *testing.T, l *lockTest, h holder) {
+		takeRepeatedly(t, h, longStreak)
+		tryBusy(t, l, h)
+	}},
 	{"Wait+Cancel", allKinds, traffic{requests: 2, watches: 1, events: 2, streams: 1, logins: 1}, waitAndGiveUp},
 }
 
@@ -81,6 +84,12 @@ func doFor(d time.Duration) func(*testing.T, *lockTest, holder) {
 			return err
 		}))
 	}
+}
+
+func tryBusy(t *testing.T, l *lockTest, h holder) {
+	held := l.heldByOpponent(t)
+	require.ErrorIs(t, h.try(t.Context()), concurrency.ErrLocked)
+	require.NoError(t, held.giveBack(t.Context()))
 }
 
 func waitForOneHolder(t *testing.T, l *lockTest, h holder) {

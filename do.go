@@ -60,7 +60,7 @@ type unconfirmedRelease struct{ error }
 func (o *ownership) releaseAfter(ctx context.Context, held *hold, loss error) error {
 	bound, cancel := lingering(ctx)
 	defer cancel()
-	header, err := o.release(bound, held, byDo)
+	header, err := o.release(bound, held, afterWork)
 	if errors.Is(loss, ErrSessionExpired) || err == ErrSessionExpired {
 		// If the lease is gone too, Session.Ctx has to end before the caller gets the error.
 		_ = o.queue.verifyLease(bound)

@@ -176,7 +176,7 @@ func (e *Election) Resign(ctx context.Context) (err error) {
 	withdrawn := e.withdraw()
 	if led, _ := e.state(); led != nil {
 		var header *pb.ResponseHeader
-		if header, err = e.release(ctx, led, byResign); header != nil {
+		if header, err = e.release(ctx, led, allHolds); header != nil {
 			e.note(led, header)
 		}
 	}

@@ -105,7 +105,7 @@ func (h *Held) remove(ctx context.Context) (loss, err error) {
 	c.locks.gates.advance(&c.place, releasing)
 	c.slots().release(h.hold, true)
 	trace := c.traceDeletion(h.hold.ticket)
-	header, err := c.leave(ctx, h.hold, byDo)
+	header, err := c.leave(ctx, h.hold, afterWork)
 	trace.end(header != nil)
 	if err == ErrSessionExpired && (header != nil || c.lossCause() == ErrLeaseGone) {
 		ctx, cancel := context.WithTimeout(ctx, cleanUpWait)

@@ -80,7 +80,7 @@ func (m *LocalMutex) Unlock(ctx context.Context) error {
 		return ErrLockReleased
 	}
 	ended, err := m.local().unlock(ctx, t, func(held *hold) error {
-		_, err := t.owner.release(ctx, held, byUnlock)
+		_, err := t.owner.release(ctx, held, oneHold)
 		return err
 	})
 	if !ended {

@@ -28,8 +28,8 @@ func NewMutex(s *Session, pfx string) *Mutex {
 //
 // ResumeMutex makes no request, so it does not check whether the lock is still held. A transaction
 // with [Mutex.IsOwner] does, and the context of [Mutex.Ctx] ends if the key is gone. [Mutex.Lock]
-// checks it in one request: if the session still holds the lock, Lock returns with the same Rev,
-// and otherwise it waits for the lock. ResumeMutex panics if s is nil.
+// checks it, usually in one request: if the session still holds the lock, Lock returns with the
+// same Rev, and otherwise it waits for the lock. ResumeMutex panics if s is nil.
 func ResumeMutex(s *Session, pfx string, myKey string, myRev int64) *Mutex {
 	m := NewMutex(s, pfx)
 	m.resume(myKey, myRev)

@@ -67,7 +67,7 @@ func (o *ownership) acquire(ctx context.Context, a *acquisition) (h *hold, err e
 	a.report(err, func() {
 		bound, cancel := lingering(ctx)
 		defer cancel()
-		_, _ = a.release(bound, h, byUnlock)
+		_, _ = a.release(bound, h, oneHold)
 	})
 	return h, err
 }
@@ -124,7 +124,7 @@ func (o *ownership) unlock(ctx context.Context, q queue) error {
 	if held == nil || held.key != q.key() {
 		return ErrLockReleased
 	}
-	_, err := o.release(ctx, held, byUnlock)
+	_, err := o.release(ctx, held, oneHold)
 	if err == ErrSessionExpired {
 		return nil
 	}

@@ -10,19 +10,19 @@ import (
 	"example.com/etcd/concurrency/internal/retry"
 )
 
-// releaseKind says who asks for a release.
+// releaseKind says what a release ends.
 type releaseKind int
 
 const (
-	byUnlock releaseKind = iota // ends one hold
-	byDo                        // ends one hold, and has to know whether it was lost
-	byResign                    // ends all holds of the grant
+	oneHold   releaseKind = iota
+	allHolds              // of the grant
+	afterWork             // one hold, whose loss during the work has to be reported
 )
 
 // release ends a hold, or all holds of its grant, and deletes the ticket if none is left. For the
 // results see [queue.leave]. It may be called again after an error.
 func (q queue) release(ctx context.Context, h *hold, kind releaseKind) (header *pb.ResponseHeader, err error) {
-	trace, last := q.slots().release(h, kind == byResign)
+	trace, last := q.slots().release(h, kind == allHolds)
 	if last {
 		header, err = q.leave(ctx, h, kind)
 	}
@@ -41,7 +41,7 @@ func (q queue) leave(ctx context.Context, h *hold, kind releaseKind) (header *pb
 	l, g := q.lease(), h.grant
 	l.use()
 	defer l.unuse()
-	if q.batcher != nil {
+	if q.batcher != nil && !q.proofDue() {
 		header, err = q.removeBatched(ctx, g.ticket, &g.deletions)
 	} else {
 		header, err = q.remove(ctx, g.ticket, &g.deletions)
@@ -107,8 +107,8 @@ func (q queue) wasLost(ctx context.Context, h *hold, kind releaseKind) bool {
 	if h.deletions.Load() == 0 {
 		return true
 	}
-	if kind != byDo {
-		return false // not worth a request, because the caller reports no loss
+	if kind != afterWork {
+		return false // not worth a request
 	}
 	ctx, cancel := context.WithTimeout(ctx, cleanUpWait)
 	defer cancel()
@@ -118,12 +118,17 @@ func (q queue) wasLost(ctx context.Context, h *hold, kind releaseKind) bool {
 // sendRemoval sends the transaction that deletes the ticket. It succeeds if the ticket was in all its
 // queues. Otherwise it deletes what is left.
 func (q queue) sendRemoval(ctx context.Context, t ticket) (*v3.TxnResponse, error) {
-	l := q.lease()
-	if kv := l.state.conn.Direct(); kv != nil && q.further == nil {
+	if q.proofDue() {
+		resp, err := q.removeWithProof(ctx, t)
+		if err == nil && resp.Succeeded || err != nil && !retry.Answered(err) {
+			return resp, err
+		}
+	}
+	if kv := q.directKV(); kv != nil {
 		return kv.DeleteIfCreatedAt(ctx, t.key, t.rev)
 	}
 	present, then, els := q.removal(t)
-	return l.client.Txn(ctx).If(present...).Then(then...).Else(els...).Commit()
+	return q.lease().client.Txn(ctx).If(present...).Then(then...).Else(els...).Commit()
 }
 
 func (q queue) removal(t ticket) (present []v3.Cmp, then, els []v3.Op) {

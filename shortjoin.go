@@ -5,39 +5,70 @@ import (
 	"sync/atomic"
 
 	v3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/rawclient"
 )
 
 // A short join puts its key if the queue is empty, and reads nothing. That saves about as much
 // CPU time as the condition of the release costs. But if the queue is not empty, the full join has to
 // follow, so only a session whose locks are nearly always free tries it.
-const (
-	// warmUpJoins is how many locks a new session has to find free before its first short join.
-	warmUpJoins = 16
-	// coolDownJoins is how many it has to find free after one that was not.
-	coolDownJoins = 1000
-)
+//
+// Mutual exclusion then rests on the comparison of a range. Upstream never sends one, so an
+// interceptor or a proxy that rewrites keys may get it wrong. A release has to prove that it works.
 
-// freeStreak predicts whether the next lock of a session is free.
-type freeStreak struct{ n atomic.Int64 }
+// longStreak is how many locks in a row a session has to find free before it sends short joins.
+const longStreak = 256
 
-func (s *freeStreak) long() bool { return s.n.Load() >= warmUpJoins }
+// freeStreak decides whether a session sends short joins.
+type freeStreak struct {
+	n     atomic.Int64 // free locks since the last one that was not, or since the last proof
+	short atomic.Bool
+}
 
 func (s *freeStreak) record(free bool) {
 	if free {
 		s.n.Add(1)
-	} else {
-		s.n.Store(warmUpJoins - coolDownJoins)
+		return
 	}
+	s.n.Store(0)
+	s.short.Store(false)
+}
+
+// directKV returns the KV for short joins, or nil if the participant can't use them. Readers and
+// permits often own in a queue that is not empty.
+func (q queue) directKV() *rawclient.Direct {
+	if q.rule != (rule{}) || q.further != nil {
+		return nil
+	}
+	return q.lease().state.conn.Direct()
+}
+
+// proofDue reports whether the next release should try [queue.removeWithProof].
+func (q queue) proofDue() bool {
+	s := q.session.streak
+	return !s.short.Load() && s.n.Load() >= longStreak && q.directKV() != nil
+}
+
+// removeWithProof deletes the ticket only if it is alone in its queue, and if comparisons respect both
+// ends of a range. If so, it turns short joins on.
+func (q queue) removeWithProof(ctx context.Context, t ticket) (*v3.TxnResponse, error) {
+	s := q.session.streak
+	s.n.Store(0)
+	resp, err := q.lease().client.Txn(ctx).If(
+		t.exists(),
+		v3.Compare(v3.CreateRevision(q.prefix), "=", t.rev).WithPrefix(),
+		v3.Compare(v3.CreateRevision(q.prefix), "=", 0).WithRange(t.key),
+	).Then(v3.OpDelete(t.key)).Commit()
+	s.short.Store(err == nil && resp.Succeeded)
+	return resp, err
 }
 
 // joinShort sends a short join if that is likely to succeed, and then returns a view that owns. If
 // the queue is not empty, the view has a ticket without a revision, because the key that is in the way
 // may be the participant's own, from another attempt of the same request.
 func (q queue) joinShort(ctx context.Context, txn *join) (view, error) {
-	// A program's own KV gets no short joins. Upstream never compares a range, so a wrapper that
-	// rewrites keys may get that wrong.
-	kv := q.lease().state.conn.Direct()
-	if kv == nil || q.further != nil || txn.relevant == nil || !q.session.streak.long() {
+	kv := q.directKV()
+	if kv == nil || txn.relevant == nil || !q.session.streak.short.Load() {
 		return view{}, nil
 	}
 	key, value := txn.key, txn.value

@@ -2,6 +2,7 @@ package concurrency_test
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"testing"
 
@@ -15,6 +16,9 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
+
+// longStreak is how many free locks a session takes before its first short join.
+const longStreak = 256
 
 // shortJoinTest is the test of a session whose next join is short. It intercepts requests below
 // client.KV, because the wrapper of package fault would turn short joins off.
@@ -55,7 +59,7 @@ func eachShortJoin(t *testing.T, kinds []lockKind, test func(*testing.T, *shortJ
 				s.client, _ = meteredClient(b, "metered", "", s.intercept)
 				var h holder
 				s.session, h = k.open(t, s.client, s.name)
-				takeRepeatedly(t, h, 16)
+				takeRepeatedly(t, h, longStreak)
 				require.Zero(t, s.shortJoins.Load())
 				test(t, s, h)
 				require.Positive(t, s.shortJoins.Load())
@@ -71,7 +75,7 @@ func takeRepeatedly(t *testing.T, h holder, n int) {
 	}
 }
 
-var shortJoinKinds = kindsExcept("MultiMutex")
+var shortJoinKinds = kindsNamed("Mutex", "Locks")
 
 func TestShortJoin_FreeLock(t *testing.T) {
 	eachShortJoin(t, shortJoinKinds, func(t *testing.T, s *shortJoinTest, h holder) {
@@ -83,13 +87,13 @@ func TestShortJoin_FreeLock(t *testing.T) {
 }
 
 func TestShortJoin_BusyLock(t *testing.T) {
-	eachShortJoin(t, shortJoinKinds, func(t *testing.T, s *shortJoinTest, h holder) {
+	eachShortJoin(t, kindsNamed("Mutex", "LocalMutex", "Writer", "Election", "Locks"), func(t *testing.T, s *shortJoinTest, h holder) {
 		waitForOneHolder(t, s.lockTest, h)
 	})
 }
 
 func TestShortJoin_TryWritesNothingIfBusy(t *testing.T) {
-	eachShortJoin(t, kindsExcept("MultiMutex", "Election"), func(t *testing.T, s *shortJoinTest, h holder) {
+	eachShortJoin(t, shortJoinKinds, func(t *testing.T, s *shortJoinTest, h holder) {
 		held := s.held(t)
 		require.ErrorIs(t, h.try(t.Context()), concurrency.ErrLocked)
 		require.Equal(t, held.Rev(), s.revision(t))
@@ -109,7 +113,7 @@ func TestShortJoin_CoolsDown(t *testing.T) {
 	eachShortJoin(t, kindsNamed("Mutex"), func(t *testing.T, s *shortJoinTest, h holder) {
 		waitForOneHolder(t, s.lockTest, h)
 		waitForOneHolder(t, s.lockTest, h)
-		takeRepeatedly(t, h, 1000)
+		takeRepeatedly(t, h, longStreak)
 		require.EqualValues(t, 1, s.shortJoins.Load())
 		takeRepeatedly(t, h, 3)
 		require.EqualValues(t, 4, s.shortJoins.Load())
@@ -167,5 +171,65 @@ func TestShortJoin_RevokedLease(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, rpctypes.ErrLeaseNotFound, h.take(t.Context()))
 		require.Equal(t, concurrency.ErrLeaseGone, context.Cause(s.session.Ctx()))
+	})
+}
+
+// This interceptor moves keys to a namespace, but not the ends of compared ranges. That is enough for
+// upstream. Depending on the name, a compared range is then empty or too large.
+func TestShortJoin_NeedsWorkingRanges(t *testing.T) {
+	t.Parallel()
+	rewrite := func(
+		ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+	) error {
+		if txn, ok := req.(*pb.TxnRequest); ok {
+			for _, key := range upstreamKeys(txn) {
+				if len(*key) > 0 {
+					*key = append([]byte("m/"), *key...)
+				}
+			}
+		}
+		return invoke(ctx, method, req, resp, cc, opts...)
+	}
+	for _, free := range []string{"a", "z"} {
+		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+			t, outside, _ := remote(b)
+			require.NoError(t, concurrency.NewMutex(session(t, outside), "m/busy").Lock(t.Context()))
+			c, _ := meteredClient(b, "metered", "", rewrite)
+			s := session(t, c)
+			takeRepeatedly(t, lockOf(s, free), longStreak)
+			etcdtest.WaitKeys(t, outside, "m/", 1)
+			require.ErrorIs(t, concurrency.NewMutex(s, "busy").TryLock(t.Context()), concurrency.ErrLocked)
+		})
+	}
+}
+
+// upstreamKeys returns the fields with keys that upstream's transactions use.
+func upstreamKeys(txn *pb.TxnRequest) (keys []*[]byte) {
+	for _, c := range txn.Compare {
+		keys = append(keys, &c.Key)
+	}
+	for _, op := range slices.Concat(txn.Success, txn.Failure) {
+		switch r := op.Request.(type) {
+		case *pb.RequestOp_RequestRange:
+			keys = append(keys, &r.RequestRange.Key, &r.RequestRange.RangeEnd)
+		case *pb.RequestOp_RequestPut:
+			keys = append(keys, &r.RequestPut.Key)
+		case *pb.RequestOp_RequestDeleteRange:
+			keys = append(keys, &r.RequestDeleteRange.Key)
+		}
+	}
+	return keys
+}
+
+func TestShortJoin_ReleaseThatCannotProveHandsOver(t *testing.T) {
+	eachShortJoin(t, shortJoinKinds, func(t *testing.T, s *shortJoinTest, h holder) {
+		waitForOneHolder(t, s.lockTest, h)
+		takeRepeatedly(t, h, longStreak-1)
+		var waiter *etcdtest.Call
+		require.NoError(t, h.during(t.Context(), func(context.Context) error {
+			waiter = startBlocked(t, t.Context(), s.rival(t).Lock)
+			return nil
+		}))
+		require.NoError(t, waiter.Wait(t))
 	})
 }

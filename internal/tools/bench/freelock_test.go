@@ -40,10 +40,15 @@ func BenchmarkFreeLock(b *testing.B) {
 	}
 }
 
+// warmUpLocks is enough for a session to switch to short joins, as the sessions of a service soon do.
+const warmUpLocks = 256
+
 func freeLocks(b *testing.B, c cluster, goroutines []int, lockers []locker) {
 	each(b, "goroutines", goroutines, func(b *testing.B, n int) {
 		alternate(b, c, scaled(n), lockers, func(b *testing.B, l locker) operation {
-			return lockNewName(b, l.connect(b, c))
+			op := lockNewName(b, l.connect(b, c))
+			concurrently(b, scaled(warmUpLocks), op)
+			return op
 		})
 	})
 }
