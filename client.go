@@ -58,7 +58,7 @@ func (s *clientState) slotsOf(id v3.LeaseID) *slots {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.slots.Get(id, func() *slots {
-		return &slots{client: s, of: map[string]*slot{}, local: localQueues{of: map[string][]*turn{}}}
+		return &slots{client: s, of: map[string]*slot{}, local: newLocalQueues()}
 	})
 }
 

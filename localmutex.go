@@ -22,10 +22,7 @@ import (
 //
 // All methods may be called from any goroutine. Those that describe the ownership refer to the
 // goroutine that has locked this handle, so only that goroutine can use their results.
-type LocalMutex struct {
-	mutex    *Mutex
-	duration time.Duration // keeps that field of [turn] while the queue is empty
-}
+type LocalMutex struct{ mutex *Mutex }
 
 // NewLocalMutex returns a handle of the lock that pfx names, see [NewMutex]. Goroutines exclude
 // each other whether they share a handle or have one each, as long as their handles are of the same

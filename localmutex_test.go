@@ -649,19 +649,22 @@ func TestLocalMutexOfAnOrphanedSessionIsNotPassedOn(t *testing.T) {
 	})
 }
 
-func TestLocalMutex_SlowReleaseOfAnotherLockDoesNotCount(t *testing.T) {
+// How long a lock is kept depends on the latest release of its name, by whichever handle.
+func TestLocalMutex_RemembersReleasesByName(t *testing.T) {
 	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
-		ctx := t.Context()
-		m, other := concurrency.NewLocalMutex(l.session, l.name), concurrency.NewLocalMutex(l.session, "other")
-		require.NoError(t, other.Lock(ctx))
+		ctx, earlier := t.Context(), concurrency.NewLocalMutex(l.session, "slow")
+		require.NoError(t, earlier.Lock(ctx))
 		l.network.Stall(time.Second)
-		require.NoError(t, other.Unlock(ctx))
+		require.NoError(t, earlier.Unlock(ctx))
 
-		require.NoError(t, m.Lock(ctx))
-		next := startBlocked(t, ctx, m.Lock)
-		require.NoError(t, m.Unlock(ctx))
-		require.NoError(t, next.Wait(t))
-		require.Zero(t, m.Seq(), "the lock was passed on")
+		for passedOn, name := range []string{"other", "slow"} {
+			m := concurrency.NewLocalMutex(l.session, name)
+			require.NoError(t, m.Lock(ctx))
+			next := startBlocked(t, ctx, m.Lock)
+			require.NoError(t, m.Unlock(ctx))
+			require.NoError(t, next.Wait(t))
+			require.EqualValues(t, passedOn, m.Seq(), name)
+		}
 	})
 }

@@ -12,8 +12,17 @@ import (
 //
 // Its mutex is locked before those of an ownership, the slots and the lease.
 type localQueues struct {
-	mu sync.Mutex         // guards the fields below and the turns; never held across a request
-	of map[string][]*turn // by prefix; no queue is empty
+	mu        sync.Mutex               // guards the fields below and the turns; never held across a request
+	of        map[string][]*turn       // by prefix; no queue is empty
+	durations map[string]time.Duration // of the latest release, by prefix
+}
+
+// maxDurations bounds the memory for names that are not used again. A lock whose duration was
+// forgotten is released once instead of being passed on.
+const maxDurations = 1024
+
+func newLocalQueues() localQueues {
+	return localQueues{of: map[string][]*turn{}, durations: map[string]time.Duration{}}
 }
 
 // turn is one use of a lock by a goroutine.
@@ -22,7 +31,6 @@ type turn struct {
 	handle   *LocalMutex
 	come     chan struct{} // closed when a turn that had to wait begins
 	passedOn bool          // the lock was passed on with the turn
-	duration time.Duration // of the lock's latest release; each turn hands it to the next
 
 	held     *hold     // nil before the goroutine has the lock, and after it has unlocked it
 	owner    *Mutex    // has acquired the lock from etcd, maybe for an earlier turn
@@ -49,7 +57,7 @@ func (q *localQueues) tryBegin(t *turn) bool {
 	if q.of[t.prefix] != nil {
 		return false
 	}
-	q.of[t.prefix], t.duration = []*turn{t}, t.handle.duration
+	q.of[t.prefix] = []*turn{t}
 	return true
 }
 
@@ -61,7 +69,6 @@ func (q *localQueues) begin(t *turn) (waits bool) {
 	turns := append(q.of[t.prefix], t)
 	q.of[t.prefix] = turns
 	if len(turns) == 1 {
-		t.duration = t.handle.duration
 		return false
 	}
 	t.enter()
@@ -114,7 +121,7 @@ func (q *localQueues) finish(ctx context.Context, t *turn) (held *hold, ended bo
 		t.work.interrupt(ErrLockReleased)
 	}
 	waiting := q.of[t.prefix][1:]
-	if len(waiting) == 0 || time.Since(t.since) > min(keepFactor*t.duration, maxKeep) ||
+	if len(waiting) == 0 || time.Since(t.since) > min(keepFactor*q.durations[t.prefix], maxKeep) ||
 		!t.owner.canPassOn(held, waiting[0].handle.mutex) {
 		return held, true
 	}
@@ -142,7 +149,10 @@ func (q *localQueues) unlock(ctx context.Context, t *turn, release func(*hold) e
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	t.duration = time.Since(began)
+	if len(q.durations) == maxDurations {
+		clear(q.durations)
+	}
+	q.durations[t.prefix] = time.Since(began)
 	return true, nil
 }
 
@@ -158,10 +168,9 @@ func (q *localQueues) next(t *turn) {
 	switch turns := q.of[t.prefix]; {
 	case turns == nil || turns[0] != t:
 	case len(turns) == 1:
-		t.handle.duration = t.duration
 		delete(q.of, t.prefix)
 	default:
-		turns[0], turns[1].duration = nil, t.duration
+		turns[0] = nil
 		q.of[t.prefix] = turns[1:]
 		close(turns[1].come)
 	}
