@@ -82,7 +82,7 @@ func (m *Mutex) Lock(ctx context.Context) error {
 // running Do or a [LocalMutex] of the session holds the lock too, the last of them deletes the key.
 // Unlock returns [ErrLockReleased] if this handle does not hold the lock, and nil if the lock was lost.
 //
-// It sends one request, which is retried after transient errors. It returns ctx.Err() if ctx is done
+// It sends one request, rarely two, and retries after transient errors. It returns ctx.Err() if ctx is done
 // first, or the error from etcd if retrying would not help. The key is then deleted in the background,
 // and the session can't acquire the lock by that key any more. Unlock may be called again.
 //

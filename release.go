@@ -89,6 +89,14 @@ func (q queue) removeAfterLoss(ctx context.Context, t ticket) {
 func (q queue) remove(ctx context.Context, t ticket, deletions *atomic.Int64) (*pb.ResponseHeader, error) {
 	resp, err := request(ctx, q.lease(), func(ctx context.Context) (*v3.TxnResponse, error) {
 		deletions.Add(1)
+		if q.proofDue() {
+			switch resp, err := q.removeWithProof(ctx, t); {
+			case err == nil && resp.Succeeded, err != nil && retry.Transient(err):
+				return resp, err
+			case err != nil && !retry.Answered(err):
+				deletions.Add(1)
+			}
+		}
 		return q.sendRemoval(ctx, t)
 	})
 	switch {
@@ -118,12 +126,6 @@ func (q queue) wasLost(ctx context.Context, h *hold, kind releaseKind) bool {
 // sendRemoval sends the transaction that deletes the ticket. It succeeds if the ticket was in all its
 // queues. Otherwise it deletes what is left.
 func (q queue) sendRemoval(ctx context.Context, t ticket) (*v3.TxnResponse, error) {
-	if q.proofDue() {
-		resp, err := q.removeWithProof(ctx, t)
-		if err == nil && resp.Succeeded || err != nil && !retry.Answered(err) {
-			return resp, err
-		}
-	}
 	if kv := q.directKV(); kv != nil {
 		return kv.DeleteIfCreatedAt(ctx, t.key, t.rev)
 	}

@@ -49,14 +49,14 @@ func (q queue) proofDue() bool {
 	return !s.short.Load() && s.n.Load() >= longStreak && q.directKV() != nil
 }
 
-// removeWithProof deletes the ticket only if it is alone in its queue, and if comparisons respect both
-// ends of a range. If so, it turns short joins on.
+// removeWithProof deletes the ticket only if comparisons find it in the range that ends just after its
+// key, and nothing in the range that ends just before. If so, it turns short joins on.
 func (q queue) removeWithProof(ctx context.Context, t ticket) (*v3.TxnResponse, error) {
 	s := q.session.streak
 	s.n.Store(0)
 	resp, err := q.lease().client.Txn(ctx).If(
 		t.exists(),
-		v3.Compare(v3.CreateRevision(q.prefix), "=", t.rev).WithPrefix(),
+		v3.Compare(v3.CreateRevision(q.prefix), "=", t.rev).WithRange(t.key+"\x00"),
 		v3.Compare(v3.CreateRevision(q.prefix), "=", 0).WithRange(t.key),
 	).Then(v3.OpDelete(t.key)).Commit()
 	s.short.Store(err == nil && resp.Succeeded)

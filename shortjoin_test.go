@@ -6,10 +6,13 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
@@ -190,7 +193,7 @@ func TestShortJoin_NeedsWorkingRanges(t *testing.T) {
 		}
 		return invoke(ctx, method, req, resp, cc, opts...)
 	}
-	for _, free := range []string{"a", "z"} {
+	for _, free := range []string{"a", "m", "z"} {
 		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 			t, outside, _ := remote(b)
 			require.NoError(t, concurrency.NewMutex(session(t, outside), "m/busy").Lock(t.Context()))
@@ -221,15 +224,38 @@ func upstreamKeys(txn *pb.TxnRequest) (keys []*[]byte) {
 	return keys
 }
 
-func TestShortJoin_ReleaseThatCannotProveHandsOver(t *testing.T) {
+func TestShortJoin_ProofReportsLoss(t *testing.T) {
 	eachShortJoin(t, shortJoinKinds, func(t *testing.T, s *shortJoinTest, h holder) {
 		waitForOneHolder(t, s.lockTest, h)
 		takeRepeatedly(t, h, longStreak-1)
-		var waiter *etcdtest.Call
-		require.NoError(t, h.during(t.Context(), func(context.Context) error {
-			waiter = startBlocked(t, t.Context(), s.rival(t).Lock)
+		require.ErrorIs(t, h.during(t.Context(), func(context.Context) error {
+			s.delete(t, h.Key())
 			return nil
-		}))
-		require.NoError(t, waiter.Wait(t))
+		}), concurrency.ErrKeyDeleted)
 	})
+}
+
+func TestShortJoin_RefusedProofFailsNoRelease(t *testing.T) {
+	t.Parallel()
+	for _, applied := range []bool{false, true} {
+		refuse := func(
+			ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+		) error {
+			if txn, ok := req.(*pb.TxnRequest); !ok || len(txn.Compare) == 1 {
+				return invoke(ctx, method, req, resp, cc, opts...)
+			}
+			if applied {
+				assert.NoError(t, invoke(ctx, method, req, resp, cc, opts...))
+			}
+			return status.Error(codes.Unimplemented, "only one comparison is supported")
+		}
+		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+			t := b.T()
+			c, _ := meteredClient(b, "metered", "", refuse)
+			h := lockOf(session(t, c), "lock")
+			takeRepeatedly(t, h, longStreak-1)
+			require.NoError(t, h.during(t.Context(), func(context.Context) error { return nil }))
+			etcdtest.WaitKeys(t, c, "lock", 0)
+		})
+	}
 }
