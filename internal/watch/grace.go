@@ -3,6 +3,8 @@ package watch
 import (
 	"context"
 	"time"
+
+	"example.com/etcd/concurrency/internal/contexts"
 )
 
 // grace is long enough for a request to a healthy server, and short enough for leak checkers: goleak
@@ -12,13 +14,8 @@ const grace = 100 * time.Millisecond
 // WithGrace returns a context that is canceled shortly after ctx. It lets a background read finish
 // that nobody needs any more, because etcd's client logs a warning for each canceled request.
 func WithGrace(ctx context.Context) (context.Context, context.CancelFunc) {
-	later, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	if ctx.Err() != nil {
-		cancel()
+		return ctx, func() {}
 	}
-	stop := context.AfterFunc(ctx, func() { time.AfterFunc(grace, cancel) })
-	return later, func() {
-		stop()
-		cancel()
-	}
+	return contexts.WithGrace(ctx, grace)
 }

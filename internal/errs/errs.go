@@ -1,0 +1,40 @@
+// Package errs joins errors in the way that callers of the library expect.
+package errs
+
+import (
+	"errors"
+	"slices"
+	"strings"
+)
+
+// Join returns an error that matches all errs and has their texts in one line. Errors that
+// another one includes are left out. A single error is returned as it is, because programs compare
+// it with ==.
+func Join(errs ...error) error {
+	var all joined
+	for _, err := range errs {
+		if err != nil && !errors.Is(errors.Join(all...), err) {
+			all = slices.DeleteFunc(all, func(other error) bool { return errors.Is(err, other) })
+			all = append(all, err)
+		}
+	}
+	switch len(all) {
+	case 0:
+		return nil
+	case 1:
+		return all[0]
+	}
+	return all
+}
+
+type joined []error
+
+func (e joined) Error() string {
+	var texts []string
+	for _, err := range e {
+		texts = append(texts, strings.ReplaceAll(err.Error(), "\n", "; "))
+	}
+	return strings.Join(texts, "; ")
+}
+
+func (e joined) Unwrap() []error { return e }
