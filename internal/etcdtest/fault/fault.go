@@ -53,19 +53,20 @@ func (k Kind) String() string { return kindNames[k] }
 // it. Faults that mean the same call all apply, in the order in which they were
 // set. The methods may be called from any goroutine.
 type Faults struct {
+	// Set by Wrap only:
 	client  *clientv3.Client
 	kv      clientv3.KV
 	lease   clientv3.Lease
 	watcher clientv3.Watcher
 
 	mu     sync.Mutex // guards the fields below; never held across a call
-	seen   [kinds]int // calls since Wrap
+	seen   [kinds]int // calls so far
 	base   [kinds]int // seen at the last Reset
 	rules  []*rule
 	future int // reads still to be answered with a future revision
 }
 
-// rule is a fault on the calls first to last of a kind, numbered from Wrap on.
+// rule is a fault on the calls first to last of a kind, numbered as in Faults.seen.
 type rule struct {
 	kind        Kind
 	first, last int
@@ -76,12 +77,14 @@ type rule struct {
 	// after runs with the result of a call that was sent. Its error is
 	// reported, and the answer dropped; nil leaves both as they are.
 	after func(ctx context.Context, err error) error
-	// channel stands between a watch and its reader.
-	channel func(ctx context.Context, ch clientv3.WatchChan) clientv3.WatchChan
+	// breaks says that a watch is canceled with the reason when the gate opens.
+	breaks bool
+	reason error
 }
 
 // Wrap puts faults between client and its users. It exchanges the client's KV,
-// Lease and Watcher, so nobody else may use the client meanwhile.
+// Lease and Watcher, so nobody else may use the client meanwhile. The library then
+// takes its paths for wrapped clients; see [Intercept] for the ordinary ones.
 func Wrap(client *clientv3.Client) *Faults {
 	f := &Faults{client: client, kv: client.KV, lease: client.Lease, watcher: client.Watcher}
 	client.KV = &kv{KV: f.kv, f: f}
@@ -97,7 +100,7 @@ func (f *Faults) Unwrap() {
 	f.client.KV, f.client.Lease, f.client.Watcher = f.kv, f.lease, f.watcher
 }
 
-// Count is how many calls of a kind were begun since Wrap or Reset, whatever
+// Count is how many calls of a kind were begun since the last Reset, whatever
 // became of them.
 func (f *Faults) Count(kind Kind) int {
 	f.mu.Lock()
@@ -105,7 +108,7 @@ func (f *Faults) Count(kind Kind) int {
 	return f.seen[kind] - f.base[kind]
 }
 
-// KV is how many calls of all kinds of KV were begun since Wrap or Reset.
+// KV is how many calls of all kinds of KV were begun since the last Reset.
 func (f *Faults) KV() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -221,7 +224,7 @@ func (f *Faults) After(kind Kind, nth int, hook func(err error)) {
 
 // FutureRevision answers the next n serializable reads at a pinned revision,
 // by Get, Txn or Do, with ErrFutureRev as a lagging member does. They are not
-// sent: it is the one fault here that is made up.
+// sent: it is the one fault here that is made up. It needs [Wrap].
 func (f *Faults) FutureRevision(n int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -279,22 +282,38 @@ func pinned(ops []clientv3.Op) bool {
 // run makes a call under the rules that apply to it.
 func run[R any](ctx context.Context, rules []*rule, call func() (R, error)) (R, error) {
 	var none R
+	if err := runBefore(ctx, rules); err != nil {
+		return none, clientv3.ContextError(ctx, err)
+	}
+	resp, err := call()
+	if lost := runAfter(ctx, rules, err); lost != nil {
+		return none, clientv3.ContextError(ctx, lost)
+	}
+	return resp, err
+}
+
+// runBefore returns the error that keeps a call from being sent, or nil.
+func runBefore(ctx context.Context, rules []*rule) error {
 	for _, r := range rules {
 		if r.before == nil {
 			continue
 		}
 		if err := r.before(ctx); err != nil {
-			return none, clientv3.ContextError(ctx, err)
+			return err
 		}
 	}
-	resp, err := call()
+	return nil
+}
+
+// runAfter returns the error that replaces the result of a call, or nil.
+func runAfter(ctx context.Context, rules []*rule, result error) error {
 	for _, r := range rules {
 		if r.after == nil {
 			continue
 		}
-		if lost := r.after(ctx, err); lost != nil {
-			return none, clientv3.ContextError(ctx, lost)
+		if err := r.after(ctx, result); err != nil {
+			return err
 		}
 	}
-	return resp, err
+	return nil
 }

@@ -34,3 +34,12 @@ func (g *Gate) wait(ctx context.Context) error {
 		return ctx.Err()
 	}
 }
+
+func (g *Gate) isOpen() bool {
+	select {
+	case <-g.open:
+		return true
+	default:
+		return false
+	}
+}

@@ -32,8 +32,11 @@ func (w *watcher) Watch(
 		return canceled(err)
 	}
 	for _, r := range rules {
-		if r.channel != nil {
-			ch = r.channel(ctx, ch)
+		if r.breaks {
+			r.gate.reach()
+			out := make(chan clientv3.WatchResponse)
+			go forward(ctx, r.gate.open, ch, out, r.reason)
+			ch = out
 		}
 	}
 	return ch
@@ -55,14 +58,7 @@ func (f *Faults) BrokenWatch(nth int, err error) {
 // has begun.
 func (f *Faults) BreakWatch(nth int, err error) *Gate {
 	g := newGate()
-	f.add(Watch, nth, 1, &rule{gate: g, channel: func(
-		ctx context.Context, ch clientv3.WatchChan,
-	) clientv3.WatchChan {
-		g.reach()
-		out := make(chan clientv3.WatchResponse)
-		go forward(ctx, g.open, ch, out, err)
-		return out
-	}})
+	f.add(Watch, nth, 1, &rule{gate: g, breaks: true, reason: err})
 	return g
 }
 
@@ -72,6 +68,7 @@ func (f *Faults) BreakWatch(nth int, err error) *Gate {
 // has always missed something, and is canceled with ErrCompacted. A watch that
 // begins with the present has not. What keeps the fault from working is reported
 // as the end of the watch. Everybody on the server is hit by a compaction.
+// It needs [Wrap].
 func (f *Faults) CompactBeforeWatch(nth int, key string) {
 	f.add(Watch, nth, 1, &rule{before: func(ctx context.Context) error {
 		var last int64

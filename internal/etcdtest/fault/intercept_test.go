@@ -1,0 +1,89 @@
+package fault_test
+
+import (
+	"context"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+
+	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/rawclient"
+)
+
+func intercepted(t *testing.T) (*clientv3.Client, *fault.Faults) {
+	t.Helper()
+	clean(t)
+	f, opts := fault.Intercept()
+	cfg := etcdtest.ClientConfig(server.Endpoints()...)
+	cfg.DialOptions = opts
+	client, err := clientv3.New(cfg)
+	require.NoError(t, err)
+	t.Cleanup(func() { client.Close() })
+	return client, f
+}
+
+func TestIntercept_LeavesTheClientOrdinary(t *testing.T) {
+	client, _ := intercepted(t)
+	raw := rawclient.New(client)
+	_, directWatches := raw.WatchPrefix()
+	require.True(t, directWatches)
+	require.NotNil(t, raw.Direct())
+	require.NotNil(t, raw.LeaseService())
+}
+
+func TestIntercept_Requests(t *testing.T) {
+	client, f := intercepted(t)
+	f.Refuse(fault.Put, 1, codes.PermissionDenied, "etcdserver: permission denied")
+	_, err := client.Put(t.Context(), "key", "")
+	require.Equal(t, rpctypes.ErrPermissionDenied, err)
+	require.Empty(t, etcdtest.Keys(t, client, "key"))
+
+	f.LoseAnswer(fault.Put, 1, rpctypes.ErrNoSpace)
+	_, err = client.Put(t.Context(), "key", "")
+	require.Equal(t, rpctypes.ErrNoSpace, err)
+
+	ctx, cancel := context.WithCancel(t.Context())
+	f.Before(fault.Txn, 1, cancel)
+	f.Hold(fault.Txn, 1)
+	_, err = client.Delete(ctx, "key")
+	require.Equal(t, context.Canceled, err)
+	require.Len(t, etcdtest.Keys(t, client, "key"), 1)
+	require.Equal(t, "Get 2, Put 2, Txn 1", f.String())
+}
+
+func TestIntercept_Renewals(t *testing.T) {
+	client, f := intercepted(t)
+	lease, err := client.Grant(t.Context(), 600)
+	require.NoError(t, err)
+	f.Refuse(fault.KeepAliveOnce, 1, codes.PermissionDenied, "etcdserver: permission denied")
+	_, err = client.KeepAliveOnce(t.Context(), lease.ID)
+	require.Equal(t, rpctypes.ErrPermissionDenied, err)
+
+	f.LoseAnswer(fault.KeepAliveOnce, 1, nil)
+	_, err = client.KeepAliveOnce(t.Context(), lease.ID)
+	require.NoError(t, err, "the client retries")
+	require.Equal(t, "Grant 1, KeepAliveOnce 3, KeepAlive 3", f.String())
+}
+
+func TestIntercept_Watches(t *testing.T) {
+	client, f := intercepted(t)
+	watch := func() clientv3.WatchChan { return client.Watch(t.Context(), "key", clientv3.WithCreatedNotify()) }
+	gate := f.BreakWatch(1, rpctypes.ErrCompacted)
+	f.BrokenWatch(3, rpctypes.ErrPermissionDenied)
+	broken, spared := watch(), watch()
+	require.True(t, (<-broken).Created)
+	require.True(t, (<-spared).Created)
+	refusal := <-watch()
+	require.ErrorContains(t, refusal.Err(), "permission denied")
+
+	gate.Open()
+	_, err := client.Put(t.Context(), "key", "")
+	require.NoError(t, err)
+	end := <-broken
+	require.Equal(t, rpctypes.ErrCompacted, end.Err())
+	require.Len(t, (<-spared).Events, 1)
+}
