@@ -1,0 +1,63 @@
+package api_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
+)
+
+func TestRequireLeader_ClosesObserveOnAMemberThatIsCutOff(t *testing.T) {
+	t.Parallel()
+	eachPartition(t, func(t *testing.T, i *partitionedCluster) {
+		name := prefix(t)
+		require.NoError(t, concurrency.NewElection(session(t, i.mainland), name).Campaign(t.Context(), "v"))
+		e := concurrency.NewElection(session(t, i.MemberClient(t, i.member)), name)
+		observed := e.Observe(clientv3.WithRequireLeader(t.Context()))
+		require.NotNil(t, <-observed)
+		i.part(t)
+		require.NoError(t, etcdtest.Go(func() error {
+			for range observed {
+				t.Error("the leader has not changed")
+			}
+			return nil
+		}).Wait(t))
+	})
+}
+
+func TestRequireLeader_EndsNothingButObserve(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		name  string
+		wrap  func(context.Context) context.Context
+		fault string
+		ends  bool // Observe
+	}{
+		{"asked", clientv3.WithRequireLeader, "refused-NoLeader", true},
+		{"not asked", func(ctx context.Context) context.Context { return ctx }, "refused-NoLeader", false},
+		{"another error", clientv3.WithRequireLeader, "refused-LeaderChanged", false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			eachObserver(t, func(t *testing.T, o *observation) {
+				o.wins(t, o.election, "before")
+				o.start(c.wrap(t.Context()))
+				o.reports("before")
+				o.network.Set(c.fault, 1)
+				o.network.Cut()
+				time.Sleep(5 * time.Second)
+				o.network.Calm()
+				require.NoError(t, o.election.Proclaim(t.Context(), "after"))
+				if o.channel && c.ends {
+					o.ends(nil)
+				} else {
+					o.reports("after")
+				}
+			})
+		})
+	}
+}
