@@ -11,7 +11,7 @@ import (
 // another one includes are left out. A single error is returned as it is, because programs compare
 // it with ==.
 func Join(errs ...error) error {
-	var all joined
+	var all []error
 	for _, err := range errs {
 		if err != nil && !errors.Is(errors.Join(all...), err) {
 			all = slices.DeleteFunc(all, func(other error) bool { return errors.Is(err, other) })
@@ -24,17 +24,18 @@ func Join(errs ...error) error {
 	case 1:
 		return all[0]
 	}
-	return all
+	return &joined{all}
 }
 
-type joined []error
+// joined is used by pointer, so that it can be compared.
+type joined struct{ errs []error }
 
-func (e joined) Error() string {
+func (e *joined) Error() string {
 	var texts []string
-	for _, err := range e {
+	for _, err := range e.errs {
 		texts = append(texts, strings.ReplaceAll(err.Error(), "\n", "; "))
 	}
 	return strings.Join(texts, "; ")
 }
 
-func (e joined) Unwrap() []error { return e }
+func (e *joined) Unwrap() []error { return e.errs }
