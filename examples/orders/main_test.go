@@ -55,6 +55,21 @@ func TestShop_StatusCodes(t *testing.T) {
 	})
 }
 
+// The work has begun, so the client must not be told that nothing has happened.
+func TestShop_WorkThatFindsAnotherLockBusy(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		r := newReplica(t, etcd, 0)
+		stock, err := r.locks.Acquire(t.Context(), "locks/stock")
+		require.NoError(t, err)
+		r.reserve = func(ctx context.Context, _, _ string, _ int64) error {
+			_, err := r.locks.Acquire(ctx, "locks/stock", concurrency.MaxWait(0))
+			return err
+		}
+		require.Equal(t, http.StatusInternalServerError, r.post("a", "book"))
+		require.NoError(t, stock.Release(t.Context()))
+	})
+}
+
 // Sessions are revoked or expire while requests hold and wait for locks. No confirmed item may be
 // missing, and all replicas must serve again afterwards.
 func TestShop_Survives100LostSessions(t *testing.T) {

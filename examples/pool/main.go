@@ -84,7 +84,9 @@ func (p pool) sweep(ctx context.Context) (done int) {
 			done++
 		case ctx.Err() != nil:
 			return done
-		case !errors.Is(err, concurrency.ErrLocked):
+		case errors.Is(err, concurrency.ErrNotAcquired) && errors.Is(err, concurrency.ErrLocked):
+			// Another worker has the job.
+		default:
 			slog.WarnContext(ctx, "job failed", "job", job, "err", err)
 		}
 	}
