@@ -19,7 +19,11 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m, etcdtest.IgnoreServer()...) }
 
-const root = "../../.."
+const (
+	root      = "../../.."
+	private   = "private.example" // in the reader's GOPRIVATE from the start
+	oldServer = "v3.5.36"
+)
 
 // TestInstall runs the commands of each section of the page in a new module outside the checkout, and then
 // the first program of README.md. It installs what is committed.
@@ -53,21 +57,41 @@ func TestInstall(t *testing.T) {
 			before := revision(t, server)
 			m.run(t, dir, "go run .")
 			require.Greater(t, revision(t, server), before, "the program has used the server")
+			m.run(t, dir, "go env GOPRIVATE | grep "+private+" && go env GONOSUMDB | grep "+private)
 		})
 	}
+	t.Run("Keeping an embedded server", func(t *testing.T) {
+		dir := t.TempDir()
+		require.NoError(t, os.WriteFile(filepath.Join(dir, "embed.go"), []byte(importsServer), 0o600))
+		m.run(t, dir, "go mod init try && go get go.etcd.io/etcd/server/v3@"+oldServer+" && go mod tidy && go mod vendor")
+		require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(source), 0o600))
+		for _, block := range m.commands(t, "Keeping an embedded server") {
+			m.run(t, dir, block.script)
+		}
+		m.run(t, dir, "go mod vendor && grep '=> go.etcd.io/etcd/server/v3 "+oldServer+"' go.mod && go run .")
+	})
 	t.Run("The command", func(t *testing.T) {
 		bin := t.TempDir()
 		for _, block := range m.commands(t, "The command") {
 			m.run(t, t.TempDir(), "export GOBIN="+bin+"\n"+block.script)
 		}
 		m.run(t, bin, "./etcdlocks -endpoints "+endpoint+" name")
+		m.run(t, bin, "GOBIN="+bin+" go install example.com/etcd/concurrency/cmd/etcdlocks@latest")
 	})
 }
 
 // importsAdapter makes the program depend on the module of the adapters.
 const importsAdapter = `package main
 
-import _ "example.com/etcd/concurrency/adapters/promlocks"
+import (
+	_ "example.com/etcd/concurrency/adapters/otellocks"
+	_ "example.com/etcd/concurrency/adapters/promlocks"
+)
+`
+
+const importsServer = `package main
+
+import _ "go.etcd.io/etcd/server/v3/embed"
 `
 
 func revision(t *testing.T, server *etcdtest.Cluster) int64 {
@@ -93,7 +117,7 @@ func newMachine(t *testing.T) *machine {
 	// they are compiled once and not for every folder. `go env -w` changes goenv.
 	goenv := filepath.Join(dir, "goenv")
 	require.NoError(t, os.WriteFile(goenv, []byte(
-		"GOPROXY=file://"+cache+"/cache/download,"+proxy+"\nGOSUMDB=off\nGOFLAGS=-modcacherw -trimpath\n"), 0o600))
+		"GOPROXY=file://"+cache+"/cache/download,"+proxy+"\nGOPRIVATE="+private+"\nGOSUMDB=off\nGOFLAGS=-modcacherw -trimpath\n"), 0o600))
 	gitconfig := filepath.Join(dir, "gitconfig")
 	require.NoError(t, os.WriteFile(gitconfig, []byte(
 		"[url \"file://"+dir+"/server/\"]\n\tinsteadOf = https://git.corp.example/\n"), 0o600))
