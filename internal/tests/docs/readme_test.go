@@ -35,6 +35,9 @@ func TestPrograms(t *testing.T) {
 	pages, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
 	require.NoError(t, err)
 	for _, page := range append(pages, filepath.Join(root, "README.md")) {
+		if page == guide {
+			continue // its blocks are parts of one program
+		}
 		text, err := os.ReadFile(page)
 		require.NoError(t, err)
 		all := program.FindAllSubmatch(text, -1)

@@ -1,0 +1,112 @@
+//go:build check
+
+package docs
+
+import (
+	"bytes"
+	"go/format"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/etcd/concurrency/internal/etcdtest"
+)
+
+var guide = filepath.Join(root, "docs", "guide.md")
+
+// TestGuide pastes the blocks of the guide into a new module, as the page says, and runs the service and its test.
+func TestGuide(t *testing.T) {
+	service, test := guideFiles(t)
+	server := etcdtest.New(t)
+	dir := newModule(t, "main.go", service)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "main_test.go"), []byte(test), 0o600))
+	run(t, dir, "go", "vet", "-mod=mod", ".")
+
+	t.Run("the service ships an order once, and revokes its lease when it stops", func(t *testing.T) {
+		run(t, dir, "go", "build", "-ldflags=-s -w", "-o", "service.exe", ".")
+		listen := freeAddress(t)
+		var logs bytes.Buffer
+		cmd := exec.CommandContext(t.Context(), filepath.Join(dir, "service.exe"), "-endpoints", server.Endpoint(0), "-listen", listen)
+		cmd.Stderr = &logs
+		require.NoError(t, cmd.Start())
+		exited := etcdtest.Go(cmd.Wait)
+
+		await(t, http.MethodGet, "http://"+listen+"/ready", "")
+		for range 2 {
+			await(t, http.MethodPost, "http://"+listen+"/ship?order=42", "shipped\n")
+		}
+		await(t, http.MethodGet, "http://"+listen+"/metrics", `lock_acquired_total{name="orders"}`)
+		require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
+		require.NoError(t, exited.Wait(t))
+		require.Equal(t, 1, strings.Count(logs.String(), "shipping order=42"), logs.String())
+		leases, err := server.Client(t).Leases(t.Context())
+		require.NoError(t, err)
+		require.Empty(t, leases.Leases)
+	})
+
+	t.Run("its test passes", func(t *testing.T) {
+		require.Contains(t, run(t, dir, "go", "test", "-vet=off", "-ldflags=-s -w", "-v", "."), "--- PASS: TestLostLock")
+	})
+
+	t.Run("its test fails if the work ignores the context of the lock", func(t *testing.T) {
+		careless := strings.Replace(service, "s.ship(ctx,", "s.ship(r.Context(),", 1)
+		require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(careless), 0o600))
+		cmd := exec.CommandContext(t.Context(), "go", "test", "-vet=off", "-ldflags=-s -w", ".")
+		cmd.Dir = dir
+		out, err := cmd.CombinedOutput()
+		require.Error(t, err)
+		require.Contains(t, string(out), "two replicas ship at once")
+	})
+}
+
+// guideFiles returns main.go and main_test.go.
+func guideFiles(t *testing.T) (service, test string) {
+	page, err := os.ReadFile(guide)
+	require.NoError(t, err)
+	var blocks []string
+	for _, match := range program.FindAllSubmatch(page, -1) {
+		blocks = append(blocks, string(match[1]))
+	}
+	require.Len(t, blocks, bytes.Count(page, []byte("```go\n")))
+	last := len(blocks) - 1
+	service, test = strings.Join(blocks[:last], "\n"), blocks[last]
+	for _, text := range []string{service, test} {
+		formatted, err := format.Source([]byte(text))
+		require.NoError(t, err)
+		require.Equal(t, string(formatted), text)
+	}
+	return service, test
+}
+
+func freeAddress(t *testing.T) string {
+	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	require.NoError(t, listener.Close())
+	return listener.Addr().String()
+}
+
+// await repeats a request until it succeeds with a body that contains want.
+func await(t *testing.T, method, url, want string) {
+	t.Helper()
+	req, err := http.NewRequestWithContext(t.Context(), method, url, nil)
+	require.NoError(t, err)
+	req.Close = true
+	require.Eventually(t, func() bool {
+		resp, err := http.DefaultClient.Do(req)
+		if err != nil {
+			return false
+		}
+		defer resp.Body.Close()
+		body, err := io.ReadAll(resp.Body)
+		return err == nil && resp.StatusCode == http.StatusOK && strings.Contains(string(body), want)
+	}, time.Minute, 10*time.Millisecond, "%s %s", method, url)
+}
