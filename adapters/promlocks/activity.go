@@ -1,21 +1,20 @@
 package promlocks
 
 import (
+	"context"
 	"errors"
 	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-
-	"example.com/etcd/concurrency"
 )
 
 var (
 	waitingDesc     = gaugeDesc("lock_waiting", "Calls that are waiting for another holder.")
 	heldDesc        = gaugeDesc("lock_held", "Locks currently held.", "name")
-	longestHoldDesc = gaugeDesc("lock_longest_hold_seconds", "Age of the oldest current hold.", "name")
+	longestHoldDesc = gaugeDesc("lock_longest_hold_seconds", "Age of the oldest hold that still blocks its name.", "name")
 	longestWaitDesc = gaugeDesc("lock_longest_wait_seconds", "Age of the oldest acquisition in progress.", "name")
-	leadingDesc     = gaugeDesc("election_leading", "1 on the leader, 0 on a standby.", "name")
+	leadingDesc     = gaugeDesc("election_leading", "1 on the leader, 0 on a standby and after a failure.", "name")
 )
 
 func gaugeDesc(name, help string, labels ...string) *prometheus.Desc {
@@ -44,6 +43,7 @@ const (
 	requested phase = iota
 	waiting         // for another holder
 	holding
+	blocking // other goroutines, although the lock was lost
 )
 
 type acquisition struct {
@@ -56,21 +56,28 @@ func newActivity() *activity {
 	return &activity{acquisitions: map[uint64]acquisition{}, showIdle: map[group]bool{}}
 }
 
-// enter starts the clock of a call or a hold. It reports whether the group is new.
-func (a *activity) enter(id uint64, g group, p phase) (first bool) {
+// show sets whether a group is exported while it is idle. It reports whether the group is new.
+func (a *activity) show(g group, idle bool) (first bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.acquisitions[id] = acquisition{g, p, time.Now()}
 	_, seen := a.showIdle[g]
-	a.showIdle[g] = !g.election
+	a.showIdle[g] = idle
 	return !seen
 }
 
-func (a *activity) wait(id uint64) {
+// enter starts the clock of a call or a hold.
+func (a *activity) enter(id uint64, g group, p phase) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.acquisitions[id] = acquisition{g, p, time.Now()}
+}
+
+// advance moves an acquisition to another phase, and leaves its clock running.
+func (a *activity) advance(id uint64, p phase) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if acq, ok := a.acquisitions[id]; ok {
-		acq.phase = waiting
+		acq.phase = p
 		a.acquisitions[id] = acq
 	}
 }
@@ -82,7 +89,7 @@ func (a *activity) leave(id uint64, err error) phase {
 	acq := a.acquisitions[id]
 	delete(a.acquisitions, id)
 	if acq.election {
-		a.showIdle[acq.group] = errors.Is(err, concurrency.ErrSessionExpired)
+		a.showIdle[acq.group] = err != nil && !errors.Is(err, context.Canceled) && !errors.Is(err, context.DeadlineExceeded)
 	}
 	return acq.phase
 }
@@ -104,14 +111,17 @@ func (a *activity) summarize() map[group]summary {
 	}
 	for _, acq := range a.acquisitions {
 		s, age := summaries[acq.group], time.Since(acq.since)
-		if acq.phase == waiting {
+		switch acq.phase {
+		case waiting:
 			s.waiting++
-		}
-		if acq.phase == holding {
-			s.held++
-			s.longestHold = max(s.longestHold, age)
-		} else {
+			fallthrough
+		case requested:
 			s.longestWait = max(s.longestWait, age)
+		case holding:
+			s.held++
+			fallthrough
+		case blocking:
+			s.longestHold = max(s.longestHold, age)
 		}
 		summaries[acq.group] = s
 	}

@@ -11,6 +11,7 @@ groups:
           summary: "{{ $labels.instance }} has no etcd session and cannot lock or lead."
 
       - alert: ElectionHasNoLeader
+        # A replica that has given up after an error goes on exporting 0.
         expr: sum by (job, name) (election_leading) == 0
         for: 2m
         labels: {severity: critical}
@@ -30,6 +31,7 @@ groups:
           summary: "{{ $labels.job }} cannot acquire {{ $labels.name }}: etcd rejects the requests or is unavailable."
 
       - alert: LockHeldTooLong
+        # Includes a holder that has lost its lock and still blocks the name in its process.
         expr: lock_longest_hold_seconds > 300
         labels: {severity: warning}
         annotations:

@@ -106,6 +106,49 @@ func TestAlerts(t *testing.T) {
 			},
 			resolved: []string{"LockHeldTooLong", "LockKeyDeleted"},
 		},
+		"hung holder loses its session": {
+			start: func(f *fleet) {
+				r := f.replica()
+				f.after(0, func() { f.hang(r, "report", time.Hour) })
+				f.after(time.Minute, func() { r.network.Stall(15 * time.Second) })
+			},
+			firing:   []string{"LockHeldTooLong"},
+			resolved: []string{"LockLost"},
+		},
+		"hung holder returns after an eviction": {
+			start: func(f *fleet) {
+				r := f.replica()
+				f.after(0, func() { f.hang(r, "report", 20*time.Minute) })
+				f.after(time.Minute, func() { f.do(clientv3.OpDelete("report/", clientv3.WithPrefix())) })
+			},
+			resolved: []string{"LockHeldTooLong", "LockKeyDeleted"},
+		},
+		"all candidates give up": {
+			start: func(f *fleet) {
+				for range 3 {
+					r := f.replica()
+					f.after(0, func() { f.runLeader(f.ctx, r, "leader", fail) })
+				}
+			},
+			firing: []string{"ElectionHasNoLeader"},
+		},
+		"one candidate gives up": {
+			start: func(f *fleet) {
+				first, second := f.replica(), f.replica()
+				f.after(0, func() { f.runLeader(f.ctx, first, "leader", fail) })
+				f.after(time.Second, func() { f.lead(second, "leader", time.Hour) })
+			},
+		},
+		"all candidates are stopped": {
+			start: func(f *fleet) {
+				ctx, stop := context.WithCancel(f.ctx)
+				f.after(time.Minute, stop)
+				for range 3 {
+					r := f.replica()
+					f.after(0, func() { f.runLeader(ctx, r, "leader", failWhenStopped) })
+				}
+			},
+		},
 		"no leader": {
 			start: func(f *fleet) {
 				f.do(clientv3.OpPut("leader/stale", ""))
@@ -217,9 +260,17 @@ func (f *fleet) hold(r *replica, name string, d time.Duration, opts ...concurren
 	_ = r.locks.Do(f.ctx, name, func(ctx context.Context, _ *concurrency.Held) error { return sleep(ctx, d) }, opts...)
 }
 
+// hang is like hold, with work that ignores the loss of the lock.
+func (f *fleet) hang(r *replica, name string, d time.Duration) {
+	_ = r.locks.Do(f.ctx, name, func(context.Context, *concurrency.Held) error { return sleep(f.ctx, d) })
+}
+
 func (f *fleet) lead(r *replica, name string, d time.Duration) {
-	work := func(ctx context.Context) error { return sleep(ctx, d) }
-	_ = concurrency.RunLeader(f.ctx, r.client, name, "", work, concurrency.WithTTL(10), concurrency.WithTrace(r.trace))
+	f.runLeader(f.ctx, r, name, func(ctx context.Context) error { return sleep(ctx, d) })
+}
+
+func (f *fleet) runLeader(ctx context.Context, r *replica, name string, work func(context.Context) error) {
+	_ = concurrency.RunLeader(ctx, r.client, name, "", work, concurrency.WithTTL(10), concurrency.WithTrace(r.trace))
 }
 
 func (f *fleet) transact(r *replica, conflicts int) {
