@@ -1,36 +1,59 @@
 package main
 
 import (
+	"context"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
 // queueOf returns the queue with these participants, the oldest first. Each is a letter for its kind and the
-// number of its session.
+// number of its session, or a dash for a key that is gone. The keys of a MultiMutex end with their revision.
 func queueOf(name, participants string) concurrency.Line {
-	kinds := map[byte]concurrency.ParticipantKind{
-		'x': concurrency.KindExclusive, 'r': concurrency.KindReader, 'p': concurrency.KindPermit,
-		'f': concurrency.KindForeign, 'n': concurrency.KindForeign,
+	kinds := map[byte]struct {
+		kind concurrency.ParticipantKind
+		key  string
+	}{
+		'x': {concurrency.KindExclusive, "LEASE"},
+		'c': {concurrency.KindExclusive, "LEASE/" + name}, // of Locks
+		'm': {concurrency.KindExclusive, "LEASE/7"},
+		'r': {concurrency.KindReader, "~r/LEASE/" + name},
+		'p': {concurrency.KindPermit, "~p/LEASE/" + name},
+		'f': {concurrency.KindForeign, "data"},
+		'n': {concurrency.KindForeign, "nested/LEASE"},
 	}
 	queue := concurrency.Line{Name: name}
 	for i, p := range strings.Fields(participants) {
-		key := name + "/" + p
-		if p[0] == 'n' { // the key of a nested lock
-			key = name + "/nested/" + p[1:]
+		if p == "-" {
+			continue
+		}
+		rev := int64(i + 1)
+		if p[0] == 'm' {
+			rev = int64(p[2] - '0')
 		}
 		queue.Participants = append(queue.Participants, concurrency.Participant{
-			Key: key, Rev: int64(i + 1), Kind: kinds[p[0]], Lease: clientv3.LeaseID(p[1] - '0'),
+			Key: name + "/" + strings.ReplaceAll(kinds[p[0]].key, "LEASE", p[1:2]), Rev: rev, Kind: kinds[p[0]].kind,
+			Lease: clientv3.LeaseID(p[1] - '0'),
 		})
 	}
 	return queue
 }
 
-// Each queue is that of a name: a, b and so on.
+// graphOf returns the graph of the queues of the names a, b and so on.
+func graphOf(participants []string) graph {
+	var queues []concurrency.Line
+	for i, p := range participants {
+		queues = append(queues, queueOf(string(rune('a'+i)), p))
+	}
+	return newGraph(queues)
+}
+
 func TestDeadlocks(t *testing.T) {
 	for _, c := range []struct {
 		what      string
@@ -53,13 +76,16 @@ func TestDeadlocks(t *testing.T) {
 		{"a reader waits for a permit", []string{"p1 r2", "x2 x1"}, []string{"1 b 2 a"}},
 		{"a foreign key waits for nobody, and nobody for its lease", []string{"f1 x2", "x2 x1", "x3 f4", "x4 x3"}, nil},
 		{"the key of a nested lock is waited for", []string{"n1 x2", "x2 x1"}, []string{"1 b 2 a"}},
+		{"sessions that hold nothing", []string{"x3 x1 x2", "x4 x2 x1"}, nil},
+		{"nested calls of Locks", []string{"c1 c2", "c2 c1"}, []string{"1 b 2 a"}},
+		{"goroutines queue for one lock", []string{"c1 c2 c1"}, nil},
+		{"MultiMutexes queue", []string{"m11 m22 m13", "m11 m22 m13"}, nil},
+		{"MultiMutexes overlap", []string{"m11", "m11 m22", "m22 m13", "m13"}, nil},
+		{"a MultiMutex behind a Mutex of its session", []string{"x1 m12", "m12"}, []string{"1 a"}},
+		{"a MultiMutex between two Mutexes", []string{"x1 m22", "m22 - x1"}, []string{"1 b 2 a"}},
 	} {
-		var queues []concurrency.Line
-		for i, participants := range c.queues {
-			queues = append(queues, queueOf(string(rune('a'+i)), participants))
-		}
 		var got []string
-		for _, d := range findDeadlocks(queues) {
+		for _, d := range graphOf(c.queues).deadlocks(func(*call) bool { return true }) {
 			var steps []string
 			for i, w := range d {
 				steps = append(steps, w.Session.Lease, w.Lock)
@@ -71,16 +97,53 @@ func TestDeadlocks(t *testing.T) {
 	}
 }
 
-func TestSessionsThatWaitAtDifferentTimesAreInNoDeadlock(t *testing.T) {
-	// Session 1 owned a when a was read, released it, and waited for b when b was read.
-	queues := []concurrency.Line{queueOf("a", "x1 x2"), queueOf("b", "x2 x1")}
-	require.Len(t, findDeadlocks(queues), 1)
-	require.Len(t, findDeadlocks(inBoth(queues, queues)), 1)
-	later := []concurrency.Line{queueOf("a", "x2"), queueOf("b", "x2 x1")}
-	require.Empty(t, findDeadlocks(inBoth(queues, later)))
+func TestDeadlocksHaveToLast(t *testing.T) {
+	for what, c := range map[string]struct {
+		first, second []string
+		after         time.Duration
+		deadlocks     int
+	}{
+		"unchanged":                 {[]string{"x1 x2", "x2 x1"}, []string{"x1 x2", "x2 x1"}, time.Second, 1},
+		"too early":                 {[]string{"x1 x2", "x2 x1"}, []string{"x1 x2", "x2 x1"}, time.Second - 1, 0},
+		"a holder has released":     {[]string{"x1 x2", "x2 x1"}, []string{"- x2", "x2 x1"}, time.Second, 0},
+		"a key is used again":       {[]string{"c1 c2", "c2 c1"}, []string{"c1 - c2", "c2 c1"}, time.Second, 0},
+		"a long queue moves":        {[]string{"c3 c1 c2", "c2 c1"}, []string{"- c1 c2", "c2 c1"}, time.Second, 0},
+		"other waiters come and go": {[]string{"c1 c3 c2", "c2 c1"}, []string{"c1 - c2 c3", "c2 c1"}, time.Second, 1},
+	} {
+		var f deadlockFinder
+		now := time.Now()
+		found, _ := f.update(graphOf(c.first), now, now)
+		require.Empty(t, found, what)
+		found, _ = f.update(graphOf(c.second), now.Add(c.after), now.Add(time.Hour))
+		require.Len(t, found, c.deadlocks, what)
+	}
+}
 
-	// Session 1 has released and joined again, so its key has another revision.
-	again := []concurrency.Line{queueOf("a", "x2 x1"), queueOf("b", "x2 x1")}
-	require.Empty(t, findDeadlocks(inBoth(queues, again)))
-	require.Len(t, queues[0].Participants, 2, "the queues themselves are not changed")
+func TestView_QueueOfMultiMutexes(t *testing.T) {
+	client := cluster(t)
+	s := openSession(t, client)
+	first := concurrency.NewMultiMutex(s, "a", "b")
+	require.NoError(t, first.Lock(t.Context()))
+	second := etcdtest.Go(func() error { return concurrency.NewMultiMutex(s, "b", "a").Lock(t.Context()) })
+	etcdtest.WaitKeys(t, client, "a/", 2)
+	require.NotContains(t, mustRun(t, "a", "b"), "deadlock")
+	require.NoError(t, first.Unlock(t.Context()))
+	require.NoError(t, second.Wait(t))
+}
+
+func TestFollow_ReaderThatWantsToWrite(t *testing.T) {
+	client := cluster(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	s := openSession(t, client)
+	require.NoError(t, concurrency.NewRWMutex(s, "a").RLock(ctx))
+	writer := etcdtest.Go(func() error { return concurrency.NewRWMutex(s, "a").Lock(ctx) })
+	etcdtest.WaitKeys(t, client, "a/", 2)
+	out := &output{}
+	following := etcdtest.Go(func() error { return run(ctx, out, []string{"-f", "-json", "-interval=50ms", "a"}) })
+	etcdtest.Eventually(t, func() bool { return strings.Contains(out.String(), `"deadlocks":[[`) }, "it is reported")
+	require.Contains(t, rows(out.String())[0], `"deadlocks":[]`)
+	cancel()
+	require.NoError(t, following.Wait(t))
+	require.ErrorIs(t, writer.Wait(t), context.Canceled)
 }

@@ -44,7 +44,11 @@ func (c command) list(ctx context.Context) error {
 	}
 	d := directory{prefix, summarize(queues, c.permits)}
 	if len(queues) == 0 {
-		return emit(c, d, fmt.Sprintf("No lock whose name begins with %q is in use.\n", prefix))
+		text := fmt.Sprintf("No lock whose name begins with %q is in use.\n", prefix)
+		if hint := wildcardHint(prefix); hint != "" {
+			text += hint + "\n"
+		}
+		return emit(c, d, text)
 	}
 	return emit(c, d, listing(d.Locks))
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"regexp"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -29,4 +30,26 @@ func TestSuggest(t *testing.T) {
 		require.ErrorContains(t, run(t.Context(), &output{}, []string{"-evict", token, arg}), "exact name")
 	}
 	require.NotContains(t, mustRun(t, "-json", "order:17", "u/a+c@x"), "note")
+}
+
+func TestSuggest_ArgumentsThatAreNoNames(t *testing.T) {
+	putKeys(t, openSession(t, cluster(t)), "locks/a/LEASE/7", "locks/b/LEASE/7", "watch/LEASE")
+	for arg, want := range map[string]string{
+		"locks/a, locks/b": "locks/a, is in use. A different lock, locks/b, is in use.",
+		"locks/a,":         "locks/a, is in use.",
+		"locks/*":          "use -prefix locks/",
+		"locks/.*":         "use -prefix locks/",
+		"locks/[ab]":       "use -prefix locks/",
+		"*":                `use -prefix ""`,
+		"list":             "no subcommands",
+		"lsit":             "no subcommands",
+		"Help":             "no subcommands",
+	} {
+		lines := rows(mustRun(t, arg))
+		require.Len(t, lines, 2, arg)
+		require.Regexp(t, `^`+regexp.QuoteMeta(arg)+` at revision \d+ is free$`, lines[0])
+		require.Contains(t, lines[1], want)
+	}
+	require.Contains(t, mustRun(t, "-prefix", "locks/*"), "use -prefix locks/\n")
+	require.NotContains(t, mustRun(t, "-json", "watch", "report", "job"), "note")
 }
