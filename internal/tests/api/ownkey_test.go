@@ -150,8 +150,10 @@ func TestOwnKey_NoWaitForAFormerTerm(t *testing.T) {
 
 		var values []string
 		require.NoError(t, etcdtest.Go(func() error {
-			for range 2 {
-				values = append(values, string((<-observed).Kvs[0].Value))
+			for resp := range observed {
+				if values = append(values, string(resp.Kvs[0].Value)); len(values) == 2 {
+					break
+				}
 			}
 			return nil
 		}).Wait(t))

@@ -65,7 +65,12 @@ func compare(t *testing.T, p program) verdict {
 		for _, s := range p.steps {
 			v.steps++
 			d := &difference{step: s, election: p.election, state: upstream.stateOf(s), queueBefore: upstream.list(upstream.queue)}
-			upstreamResult, hereResult := upstream.do(s), here.do(s)
+			var upstreamResult, hereResult string
+			if s.isOutage() {
+				upstreamResult, hereResult = outage(b, s, upstream, here)
+			} else {
+				upstreamResult, hereResult = upstream.do(s), here.do(s)
+			}
 			settle()
 			d.upstream, d.here = upstream.observe(upstreamResult), here.observe(hereResult)
 			if d.upstream == d.here {
@@ -73,7 +78,7 @@ func compare(t *testing.T, p program) verdict {
 			}
 			d.leaseGone = upstream.leaseGone(s.session)
 			h := upstream.handles[s.session][s.handle]
-			d.unacquired, d.everHeld = h.unacquired, h.everHeld
+			d.unacquired, d.everHeld, d.follower = h.unacquired, h.everHeld, h.follower
 			i := slices.IndexFunc(accepted, func(k kind) bool { return k.matches(d) })
 			if i < 0 {
 				v.unexpected = d
@@ -101,7 +106,7 @@ func (w *world) endWaits(other outcome) {
 			if h.call != nil && other.calls[i][j] != blocked {
 				h.cancel()
 				<-h.call.Done()
-				h.call = nil
+				h.call, h.observer = nil, nil
 			}
 		}
 	}

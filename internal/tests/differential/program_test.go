@@ -24,7 +24,8 @@ const (
 	proclaim        op = "Proclaim"
 	leader          op = "Leader"
 	rev             op = "Rev"
-	resume          op = "ResumeElection" // replaces the handle, if its session leads
+	resume          op = "ResumeElection" // replaces the handle with one that has the leader's key, of whichever session
+	observeAndRun   op = "ObserveAndCampaign"
 
 	// On a session.
 	deleteKey    op = "DeleteKey" // by an operator
@@ -35,6 +36,10 @@ const (
 	reopen       op = "NewSession"     // replaces a session whose lease is gone, and its handles
 
 	transact op = "NewSTM"
+
+	// On all sessions, for longer than the TTL.
+	partition op = "Partition" // the leases expire meanwhile
+	downtime  op = "Downtime"  // the server extends them when it starts again
 )
 
 // An op is drawn in proportion to how often it is listed.
@@ -44,7 +49,10 @@ var (
 		[]op{acquireCanceled, releaseCanceled, deleteKey, deleteKey, revoke, expire, closeSession, adopt, transact},
 	)
 	mutexOps    = slices.Concat(commonOps, slices.Repeat([]op{tryLock}, 5))
-	electionOps = slices.Concat(commonOps, slices.Repeat([]op{proclaim, proclaim, leader, rev, resume}, 2))
+	electionOps = slices.Concat(
+		commonOps, slices.Repeat([]op{proclaim, proclaim, leader, rev, resume, resume, observeAndRun, observeAndRun}, 2),
+	)
+	outageOps = []op{partition, downtime}
 )
 
 const (
@@ -58,10 +66,12 @@ const (
 type step struct {
 	op              op
 	session, handle int
-	arg             uint64 // determines the value of a candidate, or the operations of a transaction
+	arg             uint64 // determines the value of a candidate, the operations of a transaction, or the call in an outage
 }
 
 func (s step) value() string { return fmt.Sprint("v", s.arg%3) }
+
+func (s step) isOutage() bool { return slices.Contains(outageOps, s.op) }
 
 func (s step) String() string {
 	return fmt.Sprintf("session %d, handle %d: %s (%s)", s.session, s.handle, s.op, s.value())
@@ -80,6 +90,9 @@ func generate(seed uint64) program {
 	ops := mutexOps
 	if p.election {
 		ops = electionOps
+	}
+	if random.IntN(3) == 0 { // not in all programs, because little happens without sessions
+		ops = slices.Concat(ops, outageOps)
 	}
 	sessions, handles := 1+random.IntN(maxSessions), 1+random.IntN(handlesPerSession)
 	for range stepsPerProgram {

@@ -30,6 +30,7 @@ type world struct {
 	ctx      context.Context
 	lib      library.Library
 	client   *clientv3.Client
+	network  *virtual.Network
 	name     string // of the lock or election
 	election bool
 
@@ -44,11 +45,12 @@ type handle struct {
 	mutex    library.Mutex
 	election library.Election
 
-	call   *etcdtest.Call // an acquisition whose result has not been collected
-	cancel context.CancelFunc
-	ticket int64 // the create revision of the key that it has acquired and not released
+	call     *etcdtest.Call // an acquisition whose result has not been collected
+	cancel   context.CancelFunc
+	observer *observer // beside that acquisition, or nil
+	ticket   int64     // the create revision of the key that it has acquired or resumed, and not released
 
-	unacquired, everHeld bool // see difference
+	unacquired, everHeld, follower bool // see difference
 }
 
 func (h *handle) acquire(ctx context.Context, value string) error {
@@ -58,7 +60,9 @@ func (h *handle) acquire(ctx context.Context, value string) error {
 	return h.mutex.Lock(ctx)
 }
 
-func (h *handle) acquired(ticket int64) { h.ticket, h.unacquired, h.everHeld = ticket, false, true }
+func (h *handle) acquired(ticket int64) {
+	h.ticket, h.unacquired, h.everHeld, h.follower = ticket, false, true, false
+}
 
 func (h *handle) release(ctx context.Context) error {
 	h.ticket = 0
@@ -84,14 +88,14 @@ func (h *handle) guard() clientv3.Cmp {
 
 // newWorld opens the sessions and the observer. They end with the bubble.
 func newWorld(b *virtual.Bubble, lib library.Library, p program) *world {
-	c, _ := b.Client(lib.Name)
+	c, network := b.Client(lib.Name)
 	if p.namespaced {
 		const prefix = "tenant/"
 		c.KV = namespace.NewKV(c.KV, prefix)
 		c.Watcher = namespace.NewWatcher(c.Watcher, prefix)
 		c.Lease = namespace.NewLease(c.Lease, prefix)
 	}
-	w := &world{t: b.T(), ctx: b.T().Context(), lib: lib, client: c, name: lib.Name, election: p.election}
+	w := &world{t: b.T(), ctx: b.T().Context(), lib: lib, client: c, network: network, name: lib.Name, election: p.election}
 	for i := range w.sessions {
 		w.open(i)
 	}
@@ -132,6 +136,11 @@ func (w *world) do(s step) string {
 	switch s.op {
 	case acquire:
 		w.begin(h, func(ctx context.Context) error { return h.acquire(ctx, s.value()) })
+	case observeAndRun:
+		w.begin(h, func(ctx context.Context) error {
+			h.observer = w.startObserver(ctx, h.election)
+			return h.acquire(ctx, s.value())
+		})
 	case acquireCanceled:
 		w.begin(h, func(context.Context) error { return h.acquire(canceled, s.value()) })
 	case tryLock:
@@ -172,6 +181,9 @@ func (w *world) begin(h *handle, call func(context.Context) error) {
 		ctx, cancel := context.WithCancel(w.ctx)
 		h.call, h.cancel = etcdtest.Go(func() error { return call(ctx) }), cancel
 		h.unacquired = true
+		if h.follower {
+			h.ticket, h.everHeld = 0, false
+		}
 	}
 }
 
@@ -195,9 +207,11 @@ func (w *world) doElection(s step, h *handle) string {
 		}
 		return "stale"
 	}
-	if h.call == nil && ticket != 0 && ticket == w.queue[0].CreateRevision {
-		h.election = w.sessions[s.session].ResumeElection(w.name+"/", w.key(s.session), ticket)
-		h.acquired(ticket)
+	if h.call == nil && len(w.queue) > 0 {
+		head := w.queue[0]
+		h.election = w.sessions[s.session].ResumeElection(w.name+"/", string(head.Key), head.CreateRevision)
+		h.acquired(head.CreateRevision)
+		h.follower = head.CreateRevision != ticket
 	}
 	return ""
 }
@@ -225,13 +239,18 @@ func (w *world) doSession(s step) string {
 	case expire:
 		session.Orphan()
 		time.Sleep((ttl + 1) * time.Second)
-		var ended []bool
-		for _, s := range w.sessions {
-			ended = append(ended, s.Ctx().Err() != nil)
-		}
-		return fmt.Sprint("ended: ", ended)
+		return w.ended()
 	}
 	return w.describe(err)
+}
+
+// ended says which sessions have ended.
+func (w *world) ended() string {
+	var ended []bool
+	for _, s := range w.sessions {
+		ended = append(ended, s.Ctx().Err() != nil)
+	}
+	return fmt.Sprint("ended: ", ended)
 }
 
 // transact runs a random transaction on three keys, whose first attempt may meet a write of another
@@ -314,11 +333,14 @@ func (w *world) observe(result string) outcome {
 				o.calls[i][j] = blocked
 			default:
 				o.calls[i][j] = w.describe(h.call.Err())
-				if h.call.Err() == nil {
+				if h.call.Err() == nil && w.ticket(i) != 0 { // upstream's Campaign also succeeds without a key
 					h.acquired(w.ticket(i))
+					if h.observer != nil && !h.observer.sawVictory() {
+						o.calls[i][j] = "nil, unnoticed by its observer"
+					}
 				}
 				h.cancel()
-				h.call = nil
+				h.call, h.observer = nil, nil
 			}
 		}
 	}
@@ -352,6 +374,9 @@ func (w *world) label(key string) string {
 		if key == w.key(i) {
 			return sessionLabel(i)
 		}
+	}
+	if strings.HasPrefix(key, w.name+"/") {
+		return "a former session"
 	}
 	return strings.TrimPrefix(key, w.name)
 }
