@@ -205,6 +205,23 @@ func (f *Faults) HoldAnswer(kind Kind, nth int) *Gate {
 	return g
 }
 
+// HoldAll is Hold for all calls of a kind from now on.
+func (f *Faults) HoldAll(kind Kind) *Gate {
+	g := newGate()
+	f.add(kind, 1, forever, &rule{gate: g, before: g.wait})
+	return g
+}
+
+// HoldAnswers is HoldAnswer for all calls of a kind from now on.
+func (f *Faults) HoldAnswers(kind Kind) *Gate {
+	g := newGate()
+	f.add(kind, 1, forever, &rule{gate: g, after: func(ctx context.Context, _ error) error { return g.wait(ctx) }})
+	return g
+}
+
+// forever is more calls than a test makes.
+const forever = 1 << 30
+
 // Before runs hook on the caller's goroutine before the nth call is sent.
 func (f *Faults) Before(kind Kind, nth int, hook func()) {
 	f.add(kind, nth, 1, &rule{before: func(context.Context) error {

@@ -147,7 +147,11 @@ func TestProxyClose(t *testing.T) {
 
 // A proxy outlives its server: it closes what it can't pass on.
 func TestProxyWithoutServer(t *testing.T) {
-	proxy, err := fault.NewProxy("127.0.0.1:1")
+	// The local port of a connection refuses others.
+	taken, err := net.Dial("tcp", strings.TrimPrefix(server.Endpoint(0), "http://"))
+	require.NoError(t, err)
+	defer taken.Close()
+	proxy, err := fault.NewProxy(taken.LocalAddr().String())
 	require.NoError(t, err)
 	t.Cleanup(proxy.Close)
 	conn, err := net.Dial("tcp", strings.TrimPrefix(proxy.Endpoint(), "http://"))

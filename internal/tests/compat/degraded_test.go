@@ -200,7 +200,7 @@ func (l *twoLinks) silence(e *env) {
 }
 
 // silentTTL is that of those who are on a link that falls silent.
-const silentTTL = 8
+const silentTTL = 15
 
 // heard is how long an unresponsive member may delay an event: a TTL and a second.
 func (e *env) heard() time.Duration { return silentTTL*time.Second + e.soon() }

@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/namespace"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
+	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
@@ -149,8 +150,8 @@ func (e *env) client(endpoints ...string) *clientv3.Client {
 }
 
 // remote returns a client in virtual time, and its network.
-func (e *env) remote() (*clientv3.Client, *virtual.Network) {
-	c, n := e.bubble.Client(fmt.Sprint(e.clients.Add(1)))
+func (e *env) remote(opts ...grpc.DialOption) (*clientv3.Client, *virtual.Network) {
+	c, n := e.bubble.Client(fmt.Sprint(e.clients.Add(1)), opts...)
 	return e.inNamespace(c), n
 }
 

@@ -457,7 +457,7 @@ func withoutQuorum(e *env, ttl int) (holder, waiter *party, call *etcdtest.Call)
 }
 
 func quorumLost(e *env) error {
-	const ttl = 5
+	const ttl = 10
 	_, _, call := withoutQuorum(e, ttl)
 	return ends(call, ttl*time.Second+e.soon(), e.lib.ErrSessionExpired)
 }

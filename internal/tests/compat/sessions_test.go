@@ -30,7 +30,7 @@ var sessionRows = []row{
 	{"S1", "Done closes before any other client can be given what the lease guarded", []part{
 		{name: "cut off", run: cutOff, on: virtualServer, paths: remotePaths, upstream: "told late"},
 		{name: "far away", run: cutOffFarAway, on: virtualServer, paths: remotePaths, upstream: "told late"},
-		{name: "behind etcd's proxy", run: cutOffBehindProxy, on: realServer, paths: remotePaths, upstream: "told late"},
+		{name: "behind etcd's proxy", run: cutOffBehindProxy, on: virtualServer, paths: remotePaths, upstream: "told late"},
 	}},
 	{"S2", "the deadline runs from the Grant until the first renewal", []part{
 		{run: stallAfterGrant, on: virtualServer, paths: remotePaths, upstream: "Done is open"},
@@ -63,7 +63,7 @@ var sessionRows = []row{
 	}},
 	{"S9", "sessions survive high latency, etcd's proxy and large numbers", []part{
 		{name: "far away", run: farAway, on: virtualServer, paths: remotePaths},
-		{name: "TTL 1 s behind etcd's proxy", run: behindProxy, on: realServer, paths: remotePaths},
+		{name: "TTL 1 s behind etcd's proxy", run: behindProxy, on: virtualServer, paths: remotePaths},
 		{name: "many", run: manySessions, on: virtualServer, paths: remotePaths},
 	}},
 	{"S10", "refused renewals are retried at most four times a second", []part{
@@ -106,14 +106,7 @@ func cutOffFarAway(e *env) error {
 	})
 }
 
-func cutOffBehindProxy(e *env) error {
-	endpoint := etcdtest.GRPCProxy(e, e.cluster.Endpoint(0))
-	n := 24
-	if !ours(e.lib) {
-		n = 32 // of which none would be late with a probability of 2e-6
-	}
-	return e.cutOff(n, func() trial { return e.behind(endpoint) })
-}
+func cutOffBehindProxy(e *env) error { return e.cutOff(48, e.behind) }
 
 func (e *env) cutOff(n int, prepare func() trial) error {
 	n = trials(n)
@@ -163,17 +156,29 @@ type trial struct {
 	rival     library.Session
 }
 
-// behind is a trial in real time. Nothing gets through any more, or no answer, or the
-// connection breaks and no other can be made.
-func (e *env) behind(endpoint string) trial {
-	p := e.proxyOf(endpoint)
+// proxied returns a client whose renewals go through etcd's proxy, and the faults before the proxy.
+func (e *env) proxied() (*clientv3.Client, *fault.Faults) {
+	backend, _ := e.remote()
+	faults, opts := fault.Intercept()
+	c, _ := e.remote(append(opts, etcdtest.ProxiedRenewals(e, backend))...)
+	return c, faults
+}
+
+// behind is a trial behind etcd's proxy. No renewal gets through any more, or no response, or all
+// are refused.
+func (e *env) behind() trial {
+	c, faults := e.proxied()
 	return trial{
-		ttl: 2, client: e.client(p.Endpoint()), connected: func() {},
-		cuts: [3]func(){p.Stall, p.StallDown, func() { p.Refuse(); p.Cut() }},
+		ttl: 2, client: c, connected: func() { e.bubble.Sleep(rand.N(time.Second)) },
+		cuts: [3]func(){
+			func() { faults.HoldAll(fault.KeepAliveOnce) },
+			func() { faults.HoldAnswers(fault.KeepAliveOnce) },
+			func() { faults.Refuse(fault.KeepAliveOnce, 1e6, codes.Unavailable, "away") },
+		},
 	}
 }
 
-// inTime is a trial in virtual time, so far away. Nothing gets through any more, or the
+// inTime is a trial with that round trip. Nothing gets through any more, or the
 // connection breaks first, or it breaks and everything is refused from then on.
 func (e *env) inTime(trip time.Duration) trial {
 	c, n := e.remote()
@@ -190,57 +195,33 @@ func (e *env) inTime(trip time.Duration) trial {
 	}
 }
 
-// hold opens a session that holds the lock. On a machine that is kept from running for
-// the length of a TTL a session may end before the case begins; then another is opened.
-func (t trial) hold(e *env) (library.Session, error) {
-	for {
-		holder, err := e.lib.Open(t.client, library.SessionOptions{TTL: t.ttl})
-		if err == nil {
-			err = holder.NewMutex(t.name).Lock(e.Context())
-		}
-		if errors.Is(err, e.lib.ErrSessionExpired) || errors.Is(err, context.DeadlineExceeded) {
-			e.Logf("%s: over before it was cut off: %v", t.name, err)
-			continue
-		}
-		return holder, err
-	}
-}
-
-// run reports whether the holder was told before its rival got the lock. A holder that lost the
-// lock before it was cut off, on a machine that stood still, has to be told in time as well; the
-// case then begins anew.
-func (t trial) run(e *env) (told bool, err error) {
+// run reports whether the holder was told before its rival got the lock.
+func (t trial) run(e *env) (bool, error) {
 	if err := connect(e, t.client); err != nil {
 		return false, err
 	}
 	t.connected()
-	for {
-		holder, err := t.hold(e)
-		if err != nil {
-			return false, err
-		}
-		theirs := t.rival.NewMutex(t.name)
-		call := etcdtest.Go(func() error { return theirs.Lock(e.Context()) })
-		early := returned(call, rand.N(time.Duration(t.ttl)*time.Second))
-		if !early {
-			t.cuts[t.how]()
-		}
-		if err := ends(call, time.Minute, nil); err != nil {
-			return false, fmt.Errorf("the rival's Lock: %w", err)
-		}
-		select {
-		case <-holder.Done():
-		default:
-			return false, nil
-		}
-		if !early {
-			return true, nil
-		}
-		e.Logf("%s: lost before it was cut off", t.name)
-		if err := theirs.Unlock(e.Context()); err != nil {
-			return false, err
-		}
+	holder, err := e.lib.Open(t.client, library.SessionOptions{TTL: t.ttl})
+	if err != nil {
+		return false, err
 	}
+	if err := holder.NewMutex(t.name).Lock(e.Context()); err != nil {
+		return false, err
+	}
+	var told bool
+	call := etcdtest.Go(func() error {
+		err := t.rival.NewMutex(t.name).Lock(e.Context())
+		told = closed(holder.Done())
+		return err
+	})
+	if returned(call, rand.N(time.Duration(t.ttl)*time.Second)) {
+		return false, errors.New("the lock was lost before the holder was cut off")
+	}
+	t.cuts[t.how]()
+	if err := ends(call, time.Minute, nil); err != nil {
+		return false, fmt.Errorf("the rival's Lock: %w", err)
+	}
+	return told, nil
 }
 
 func stallAfterGrant(e *env) error {
@@ -526,14 +507,14 @@ func farAway(e *env) error {
 	return errors.Join(failed...)
 }
 
-// Upstream's sessions of one or two seconds end there once in a while, on a busy machine.
+// Upstream's sessions of one second end there.
 func behindProxy(e *env) error {
 	ttl := 1
 	if !ours(e.lib) {
 		ttl = 4
 	}
-	client := e.client(etcdtest.GRPCProxy(e, e.cluster.Endpoint(0)))
-	return lasts(e.session(client, library.SessionOptions{TTL: ttl}), 5*time.Second)
+	client, _ := e.proxied()
+	return lasts(e.session(client, library.SessionOptions{TTL: ttl}), time.Minute)
 }
 
 // manySessions are opened some at a time, as programs do.
@@ -599,7 +580,7 @@ const (
 	pausedLibrary = "COMPAT_PAUSED_LIBRARY"
 )
 
-// pausedBeyondDeadline stops a process for two TTLs. It counts, as the first thing that it
+// pausedBeyondDeadline stops a process for longer than the TTL. It counts, as the first thing that it
 // does afterwards, the contexts of sessions that live.
 func pausedBeyondDeadline(e *env) error {
 	cmd := exec.CommandContext(e.Context(), os.Args[0], "-test.run=^TestPaused$")
@@ -617,7 +598,7 @@ func pausedBeyondDeadline(e *env) error {
 		return fmt.Errorf("the process said %q", said.Text())
 	}
 	e.must(etcdtest.Suspend(cmd.Process))
-	closes(e.Context().Done(), 2*pausedTTL*time.Second)
+	closes(e.Context().Done(), (pausedTTL+2)*time.Second)
 	e.must(etcdtest.Resume(cmd.Process))
 	for said.Scan() {
 		if left, ok := strings.CutPrefix(said.Text(), "alive: "); ok {
@@ -630,7 +611,7 @@ func pausedBeyondDeadline(e *env) error {
 	return errors.New("the process ended")
 }
 
-const pausedTTL, pausedSessions = 2, 64
+const pausedTTL, pausedSessions = 10, 64
 
 // TestPaused is what the process does.
 func TestPaused(t *testing.T) {

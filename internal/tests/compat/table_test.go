@@ -109,30 +109,24 @@ func (p *part) variants() (vs []variant) {
 	return vs
 }
 
-// shortLeases lists the rows whose sessions have a TTL of a second or two.
-var shortLeases = []string{"S1", "S9", "S11"}
-
 // phase returns when a part runs. The phases run one after the other, so that cases in virtual
-// time, which use all CPU time they can get, don't delay renewals in real time.
-func (r row) phase(p *part) string {
-	switch {
-	case p.on.virtual():
+// time, which use all CPU time they can get, don't delay those in real time.
+func (p *part) phase() string {
+	if p.on.virtual() {
 		return "virtual"
-	case slices.Contains(shortLeases, r.id):
-		return "timed"
 	}
-	return "others"
+	return "real"
 }
 
 // TestContract runs every row with upstream's package, which must behave as the row says, and with
 // this one, which must keep the promise in every variant. With -v it prints a table of the results.
 func TestContract(t *testing.T) {
 	results := &report{cells: map[cell]tally{}}
-	for _, phase := range []string{"virtual", "timed", "others"} {
+	for _, phase := range []string{"virtual", "real"} {
 		t.Run(phase, func(t *testing.T) {
 			for _, r := range rows {
 				for _, p := range r.parts {
-					if r.phase(&p) == phase && p.on.available() {
+					if p.phase() == phase && p.on.available() {
 						t.Run(r.id+"/"+cmp.Or(p.name, "all"), func(t *testing.T) { p.test(t, r, results) })
 					}
 				}
