@@ -11,72 +11,90 @@ import (
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
+
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+	"example.com/etcd/concurrency/internal/lease"
+	"example.com/etcd/concurrency/internal/rawclient"
 )
 
-// These tests force orderings. The root package tests batches against etcd.
-
-// fixture is a Batcher whose earlier requests are stuck at an unresponsive member. Later ones take a
-// second, and echo their keys.
+// fixture is a Batcher whose earlier requests are stuck at an unresponsive member. Later ones take a second.
 type fixture struct {
-	*Batcher
+	Batcher
+	client *v3.Client
+	lease  *lease.Lease
 	refuse func(keys []string) error
 
-	mu       sync.Mutex
-	requests [][]string
+	recording sync.Mutex
+	requests  [][]string // the keys that each has put or deleted
 }
 
 func runBusy(t *testing.T, test func(t *testing.T, f *fixture)) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		f := &fixture{refuse: func([]string) error { return nil }}
-		f.Batcher = New(f.respond)
+		f.client, _ = b.Client("client", grpc.WithChainUnaryInterceptor(f.intercept))
+		f.lease = f.open(b.T())
 		f.calls.Store(maxUndelayed)
 		f.inFlight, f.latency = minInFlight, latency{recent: time.Second, base: time.Millisecond}
-		test(t, f)
+		test(b.T(), f)
 	})
 }
 
-func (f *fixture) respond(ctx context.Context, ops []v3.Op) (r Result) {
-	var keys []string
-	for _, op := range ops {
-		keys = append(keys, string(op.KeyBytes()))
-		read := &pb.RangeResponse{Kvs: []*mvccpb.KeyValue{{Key: op.KeyBytes()}}}
-		r.Responses = append(r.Responses, &pb.ResponseOp{Response: &pb.ResponseOp_ResponseRange{ResponseRange: read}})
+func (f *fixture) open(t *testing.T) *lease.Lease {
+	l, err := lease.Open(t.Context(), f.client, lease.Config{TTL: 60, Ctx: t.Context()})
+	require.NoError(t, err)
+	return l
+}
+
+func (f *fixture) intercept(
+	ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+) error {
+	if txn, ok := req.(*pb.TxnRequest); ok {
+		var keys []string
+		for _, op := range txn.Success {
+			keys = append(keys, string(op.GetRequestPut().GetKey())+string(op.GetRequestDeleteRange().GetKey()))
+		}
+		f.recording.Lock()
+		f.requests = append(f.requests, keys)
+		f.recording.Unlock()
+		select {
+		case <-time.After(time.Second):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+		if err := f.refuse(keys); err != nil {
+			return err
+		}
 	}
-	f.mu.Lock()
-	f.requests = append(f.requests, keys)
-	f.mu.Unlock()
-	select {
-	case <-time.After(time.Second):
-		r.Err = f.refuse(keys)
-	case <-ctx.Done():
-		r.Err = ctx.Err()
-	}
-	return r
+	return invoke(ctx, method, req, resp, cc, opts...)
+}
+
+func (f *fixture) put(prefix string) Call {
+	return Call{Lease: f.lease, Prefix: prefix, Ops: []rawclient.Op{{Kind: rawclient.Swap, Key: prefix, Lease: f.lease.ID()}}}
 }
 
 // start returns when the call waits.
-func (f *fixture) start(ctx context.Context, prefix string) <-chan Result {
+func (f *fixture) start(ctx context.Context, c Call) <-chan Result {
 	result := make(chan Result, 1)
-	go func() { result <- f.Do(ctx, prefix, []v3.Op{v3.OpGet(prefix)}) }()
+	go func() { result <- f.Do(ctx, c) }()
 	synctest.Wait()
 	return result
 }
 
-// succeed makes concurrent calls, each of which has to get its own response.
+// succeed makes concurrent calls, each of which has to get a response.
 func (f *fixture) succeed(t *testing.T, prefixes ...string) {
 	var results []<-chan Result
 	for _, prefix := range prefixes {
-		results = append(results, f.start(t.Context(), prefix))
+		results = append(results, f.start(t.Context(), f.put(prefix)))
 	}
-	for i, result := range results {
+	for _, result := range results {
 		r := <-result
 		require.NoError(t, r.Err)
+		require.False(t, r.Refused)
 		require.Len(t, r.Responses, 1)
-		require.Equal(t, prefixes[i], string(r.Responses[0].GetResponseRange().Kvs[0].Key))
 	}
 }
 
@@ -84,19 +102,38 @@ func TestBatcher_Delay(t *testing.T) {
 	runBusy(t, func(t *testing.T, f *fixture) {
 		began := time.Now()
 		f.succeed(t, "behind/", "others/")
-		require.Equal(t, time.Second+maxDelay, time.Since(began))
+		require.Equal(t, time.Second+maxDelay, time.Since(began).Truncate(maxDelay))
 		f.calls.Store(0)
 		began = time.Now()
 		f.succeed(t, "alone/")
-		require.Equal(t, time.Second, time.Since(began))
+		require.Equal(t, time.Second, time.Since(began).Truncate(maxDelay))
+	})
+}
+
+func TestBatcher_EachCallGetsItsResponse(t *testing.T) {
+	runBusy(t, func(t *testing.T, f *fixture) {
+		f.succeed(t, "a/", "b/")
+		b, a := f.start(t.Context(), f.put("b/")), f.start(t.Context(), f.put("a/"))
+		require.Equal(t, "a/", string((<-a).Responses[0].GetResponsePut().PrevKv.Key))
+		require.Equal(t, "b/", string((<-b).Responses[0].GetResponsePut().PrevKv.Key))
 	})
 }
 
 func TestBatcher_CallsThatGoAlone(t *testing.T) {
 	runBusy(t, func(t *testing.T, f *fixture) {
-		f.start(metadata.AppendToOutgoingContext(t.Context(), "token", "secret"), "private/")
+		f.start(metadata.AppendToOutgoingContext(t.Context(), "request", "7"), f.put("private/"))
 		f.succeed(t, "a/b/", "a/b/", "a/", "a/b/c/", "a/bc/")
 		require.Equal(t, [][]string{{"private/"}, {"a/b/"}, {"a/"}, {"a/b/c/"}, {"a/b/", "a/bc/"}}, f.requests)
+	})
+}
+
+func TestBatcher_DeletionsInOneQueue(t *testing.T) {
+	runBusy(t, func(t *testing.T, f *fixture) {
+		for _, key := range []string{"a/1", "a/2"} {
+			f.start(t.Context(), Call{Lease: f.lease, Prefix: "a/", Ops: []rawclient.Op{{Kind: rawclient.Delete, Key: key}}})
+		}
+		f.succeed(t, "a/", "b/")
+		require.Equal(t, [][]string{{"a/"}, {"a/1", "a/2", "b/"}}, f.requests)
 	})
 }
 
@@ -106,11 +143,42 @@ func TestBatcher_CallerGivesUp(t *testing.T) {
 		defer cancel()
 		late, cancel := context.WithTimeout(t.Context(), 2*maxDelay)
 		defer cancel()
-		unsent, sent := f.start(early, "unsent/"), f.start(late, "sent/")
+		f.refuse = func([]string) error {
+			f.refuse = func([]string) error { return nil }
+			return rpctypes.ErrGRPCTimeoutDueToLeaderFail
+		}
+		unsent, sent := f.start(early, f.put("unsent/")), f.start(late, f.put("sent/"))
 		f.succeed(t, "patient/")
 		require.Equal(t, Result{Err: context.DeadlineExceeded}, <-unsent)
 		require.Equal(t, Result{Err: context.DeadlineExceeded, Uncertain: true}, <-sent)
-		require.Equal(t, [][]string{{"sent/", "patient/"}}, f.requests)
+		require.Equal(t, [][]string{{"sent/", "patient/"}, {"patient/"}}, f.requests)
+	})
+}
+
+func TestBatcher_FalseGuard(t *testing.T) {
+	runBusy(t, func(t *testing.T, f *fixture) {
+		rev := (<-f.start(t.Context(), f.put("taken/"))).Header.Revision
+		guarded := func(prefix string, g rawclient.Guard) <-chan Result {
+			c := f.put(prefix)
+			c.Guard = g
+			return f.start(t.Context(), c)
+		}
+		f.requests = nil
+		results := map[<-chan Result]bool{
+			guarded("a/", rawclient.Guard{Key: "taken/", Rev: rev}):     false,
+			guarded("b/", rawclient.Guard{Key: "taken/", Rev: rev - 1}): true,
+			guarded("c/", rawclient.Guard{Key: "t", End: "u"}):          true,
+			guarded("d/", rawclient.Guard{Key: "u", End: "v"}):          false,
+			guarded("e/", rawclient.Guard{Key: "gone/", Rev: rev}):      true,
+		}
+		f.succeed(t, "f/")
+		for result, refused := range results {
+			r := <-result
+			require.NoError(t, r.Err)
+			require.Equal(t, refused, r.Refused)
+			require.False(t, r.Uncertain)
+		}
+		require.Equal(t, [][]string{{"a/", "b/", "c/", "d/", "e/", "f/"}, {"a/", "d/", "f/"}}, f.requests)
 	})
 }
 
@@ -118,13 +186,27 @@ func TestBatcher_BadOperation(t *testing.T) {
 	runBusy(t, func(t *testing.T, f *fixture) {
 		f.refuse = func(keys []string) error {
 			if slices.Contains(keys, "bad/") {
-				return rpctypes.ErrPermissionDenied
+				return rpctypes.ErrGRPCPermissionDenied
 			}
 			return nil
 		}
-		bad := f.start(t.Context(), "bad/")
+		bad := f.start(t.Context(), f.put("bad/"))
 		f.succeed(t, "a/", "b/")
-		require.Equal(t, rpctypes.ErrPermissionDenied, (<-bad).Err)
+		require.Equal(t, Result{Err: rpctypes.ErrPermissionDenied}, <-bad)
+	})
+}
+
+func TestBatcher_LostLeaseEndsOnlyItsSession(t *testing.T) {
+	runBusy(t, func(t *testing.T, f *fixture) {
+		lost, c := f.open(t), f.put("lost/")
+		c.Lease, c.Ops[0].Lease = lost, lost.ID()
+		_, err := f.client.Revoke(t.Context(), lost.ID())
+		require.NoError(t, err)
+		first, second := f.start(t.Context(), f.put("first/")), f.start(t.Context(), c)
+		require.NoError(t, (<-first).Err)
+		require.Equal(t, rpctypes.ErrLeaseNotFound, (<-second).Err)
+		require.NoError(t, f.lease.Err())
+		require.Error(t, lost.Err())
 	})
 }
 
@@ -132,7 +214,7 @@ func TestBatcher_LearnsTheLimit(t *testing.T) {
 	runBusy(t, func(t *testing.T, f *fixture) {
 		f.refuse = func(keys []string) error {
 			if len(keys) > 10 {
-				return rpctypes.ErrTooManyOps
+				return rpctypes.ErrGRPCTooManyOps
 			}
 			return nil
 		}
@@ -146,18 +228,4 @@ func TestBatcher_LearnsTheLimit(t *testing.T) {
 		}
 		require.Len(t, f.requests, 5)
 	})
-}
-
-func TestBatcher_IfQuiet(t *testing.T) {
-	b := New(nil)
-	for range 2 {
-		inProgress := 0
-		var send func()
-		send = func() {
-			inProgress++
-			b.IfQuiet(send)
-		}
-		b.IfQuiet(send)
-		require.Equal(t, maxAlone, inProgress)
-	}
 }

@@ -4,22 +4,23 @@ import (
 	"context"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 )
 
-// Direct sends the two transactions of a free lock to the gRPC client behind client.KV. Interceptors
-// and servers see what KV.Txn would send, but that copies each comparison several times on the way.
-type Direct struct {
-	api       v3.KV // what Direct stands in for
+// direct sends a [Txn] to the gRPC client behind client.KV. Interceptors and servers see what KV.Txn
+// would send, but that copies each comparison and operation several times on the way.
+type direct struct {
+	api       v3.KV // what it stands in for
 	remote    pb.KVClient
 	opts      []grpc.CallOption
 	namespace string
 }
 
-func newDirect(api v3.KV) *Direct {
-	d := &Direct{api: api}
+func newDirect(api v3.KV) *direct {
+	d := &direct{api: api}
 	api, d.namespace = withoutNamespaces(api, namespacedKV)
 	d.remote, d.opts = fieldAs[pb.KVClient](api, "remote"), fieldAs[[]grpc.CallOption](api, "callOpts")
 	if !sameImplementation(api, stockKV) || d.opts == nil {
@@ -28,41 +29,63 @@ func newDirect(api v3.KV) *Direct {
 	return d
 }
 
-// Direct returns nil if the program has replaced or wrapped client.KV, other than with namespaces
-// before the call of [New].
-func (c *Client) Direct() *Direct {
-	if c.direct == nil || c.direct.api != c.client.KV {
-		return nil
-	}
-	return c.direct
-}
+// KVReplaced reports whether the program has replaced or wrapped client.KV, other than with
+// namespaces before the call of [New].
+func (c *Client) KVReplaced() bool { return c.direct == nil || c.direct.api != c.client.KV }
 
-// PutIfEmpty puts the key if no key has the prefix, which must end with a slash.
-func (d *Direct) PutIfEmpty(ctx context.Context, prefix, key, value string, lease v3.LeaseID) (*v3.TxnResponse, error) {
-	from, end := d.key(prefix), d.key(prefix)
-	end[len(end)-1]++
-	put := &pb.PutRequest{Key: d.key(key), Value: []byte(value), Lease: int64(lease)}
-	return d.ifCreatedAt(ctx, from, end, 0, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}})
-}
-
-// DeleteIfCreatedAt deletes the key if rev is its create revision.
-func (d *Direct) DeleteIfCreatedAt(ctx context.Context, key string, rev int64) (*v3.TxnResponse, error) {
-	del := &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: d.key(key)}}
-	return d.ifCreatedAt(ctx, d.key(key), nil, rev, &pb.RequestOp{Request: del})
-}
-
-func (d *Direct) key(key string) []byte { return []byte(d.namespace + key) }
-
-func (d *Direct) ifCreatedAt(ctx context.Context, key, end []byte, rev int64, then *pb.RequestOp) (*v3.TxnResponse, error) {
+func (d *direct) commit(ctx context.Context, txn Txn) (*v3.TxnResponse, error) {
 	resp, err := d.remote.Txn(ctx, &pb.TxnRequest{
-		Compare: []*pb.Compare{{
-			Key: key, RangeEnd: end, Target: pb.Compare_CREATE, Result: pb.Compare_EQUAL,
-			TargetUnion: &pb.Compare_CreateRevision{CreateRevision: rev},
-		}},
-		Success: []*pb.RequestOp{then},
+		Compare: encodeAll(txn.If, d.compare), Success: encodeAll(txn.Then, d.request), Failure: encodeAll(txn.Else, d.request),
 	}, d.opts...)
 	if err != nil {
 		return nil, rpctypes.Error(err)
 	}
+	if d.namespace != "" {
+		for _, r := range resp.Responses {
+			d.strip(r.GetResponseRange().GetKvs()...)
+			d.strip(r.GetResponsePut().GetPrevKv())
+		}
+	}
 	return (*v3.TxnResponse)(resp), nil
+}
+
+func (d *direct) compare(g Guard) *pb.Compare {
+	return &pb.Compare{
+		Key: d.key(g.Key), RangeEnd: d.end(g.End), Target: pb.Compare_CREATE, Result: pb.Compare_EQUAL,
+		TargetUnion: &pb.Compare_CreateRevision{CreateRevision: g.Rev},
+	}
+}
+
+func (d *direct) request(op Op) *pb.RequestOp {
+	switch op.Kind {
+	case Put, Swap:
+		put := &pb.PutRequest{Key: d.key(op.Key), Value: []byte(op.Value), Lease: int64(op.Lease), PrevKv: op.Kind == Swap}
+		return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}}
+	case Delete:
+		del := &pb.DeleteRangeRequest{Key: d.key(op.Key)}
+		return &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: del}}
+	}
+	get := &pb.RangeRequest{Key: d.key(op.Key), RangeEnd: d.end(op.End), KeysOnly: true}
+	if op.Newest > 0 {
+		get.Limit, get.SortTarget, get.SortOrder = int64(op.Newest), pb.RangeRequest_CREATE, pb.RangeRequest_DESCEND
+	}
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: get}}
+}
+
+func (d *direct) key(key string) []byte { return []byte(d.namespace + key) }
+
+func (d *direct) end(end string) []byte {
+	if end == "" {
+		return nil
+	}
+	return d.key(end)
+}
+
+// strip takes the namespace out of keys.
+func (d *direct) strip(kvs ...*mvccpb.KeyValue) {
+	for _, kv := range kvs {
+		if kv != nil {
+			kv.Key = kv.Key[len(d.namespace):]
+		}
+	}
 }

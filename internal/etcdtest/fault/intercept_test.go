@@ -31,7 +31,7 @@ func TestIntercept_LeavesTheClientOrdinary(t *testing.T) {
 	raw := rawclient.New(client)
 	_, directWatches := raw.WatchPrefix()
 	require.True(t, directWatches)
-	require.NotNil(t, raw.Direct())
+	require.False(t, raw.KVReplaced())
 	require.NotNil(t, raw.LeaseService())
 }
 
