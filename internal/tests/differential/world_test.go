@@ -191,6 +191,9 @@ func (w *world) doElection(s step, h *handle) string {
 	ticket := w.ticket(s.session)
 	switch s.op {
 	case proclaim:
+		if h.follower && w.stateOf(s) == holding {
+			return "" // both packages would move the leader's key to this session's lease
+		}
 		return w.describe(h.election.Proclaim(w.ctx, s.value()))
 	case leader:
 		resp, err := h.election.Leader(w.ctx)
