@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	v3 "go.etcd.io/etcd/client/v3"
 
-	"example.com/etcd/concurrency/internal/rawclient"
+	"example.com/etcd/concurrency/internal/retry"
 )
 
 // at is a moment, in thirds of the life of a lease of 30 s.
@@ -18,7 +18,7 @@ func at(thirds float64) time.Time {
 
 func kept(id v3.LeaseID) *Renewal {
 	offline := v3.NewCtxClient(context.Background())
-	return New(rawclient.New(offline)).Lease(Config{ID: id, Interval: 10 * time.Second})
+	return New(retry.NewClient(offline)).Lease(Config{ID: id, Interval: 10 * time.Second})
 }
 
 // streamOf is a stream on which renewals were sent at these moments, and none answered.
@@ -291,7 +291,7 @@ func TestWhatABrokenStreamOwedIsSentAgain(t *testing.T) {
 
 // The timer had fired when the last lease left. Set again, it would keep the client alive.
 func TestTheTimerIsNotSetForNobody(t *testing.T) {
-	r := New(rawclient.New(&v3.Client{}))
+	r := New(retry.NewClient(&v3.Client{}))
 	k := r.Lease(Config{ID: 1, Interval: time.Second})
 	k.Start(time.Now().Add(time.Hour))
 	k.Stop()

@@ -1,0 +1,97 @@
+package api_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
+)
+
+func TestChangedPassword_LoginsDoNotGrowWithLocksOrSessions(t *testing.T) {
+	t.Parallel()
+	for name, tc := range map[string]struct {
+		cut, wrapped bool
+		early        float64 // logins before the first refusal is known
+	}{
+		"the streams stay":          {early: 30},
+		"the streams break":         {cut: true, early: 30},
+		"a wrapped Watcher resumes": {cut: true, wrapped: true, early: 60},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			cluster := authServer(t)
+			restrictedClient(t, cluster, "locks/")
+			proxy, err := fault.NewProxy(cluster.Endpoint(0))
+			require.NoError(t, err)
+			t.Cleanup(proxy.Close)
+			c, logins := countingLogins(t, proxy.Endpoint())
+			if tc.wrapped {
+				c.Watcher = struct{ clientv3.Watcher }{c.Watcher}
+			}
+			const sessions, locksOfEach = 40, 3
+			var all []*concurrency.Session
+			var held []context.Context
+			for i := range sessions {
+				s := session(t, c, concurrency.WithTTL(8))
+				all = append(all, s)
+				for j := range locksOfEach {
+					m := concurrency.NewMutex(s, fmt.Sprintf("locks/%d-%d", i, j))
+					require.NoError(t, m.Lock(t.Context()))
+					held = append(held, m.Ctx())
+				}
+			}
+			etcdtest.Eventually(t, func() bool {
+				n, err := cluster.Watchers()
+				return err == nil && n >= len(held)
+			}, "the locks are watched")
+
+			began := time.Now()
+			_, err = rootOf(t, cluster).UserChangePassword(t.Context(), "guest", "another")
+			require.NoError(t, err)
+			if tc.cut {
+				proxy.Cut()
+			}
+			for _, ctx := range held {
+				require.ErrorIs(t, cause(t, ctx), rpctypes.ErrAuthFailed)
+			}
+			var closing sync.WaitGroup
+			for _, s := range all {
+				closing.Go(func() { assert.Error(t, s.Close()) })
+			}
+			closing.Wait()
+			require.Less(t, float64(logins.Load()), tc.early+2*time.Since(began).Seconds())
+		})
+	}
+}
+
+// countingLogins returns a client of the user that restrictedClient has created, and the number of its logins.
+func countingLogins(t *testing.T, endpoint string) (*clientv3.Client, *atomic.Int64) {
+	logins := new(atomic.Int64)
+	cfg := etcdtest.ClientConfig(endpoint)
+	cfg.Username, cfg.Password = "guest", "secret"
+	cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainUnaryInterceptor(func(
+		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+	) error {
+		if strings.HasSuffix(method, "/Authenticate") {
+			logins.Add(1)
+		}
+		return invoke(ctx, method, req, reply, cc, opts...)
+	}))
+	c, err := clientv3.New(cfg)
+	require.NoError(t, err)
+	t.Cleanup(func() { c.Close() })
+	return c, logins
+}
