@@ -110,6 +110,14 @@ func TestBatcher_Delay(t *testing.T) {
 	})
 }
 
+func TestBatcher_LoneCall(t *testing.T) {
+	runBusy(t, func(t *testing.T, f *fixture) {
+		f.calls.Store(0)
+		f.succeed(t, "a/", "b/")
+		require.Equal(t, [][]string{{"a/"}, {"b/"}}, f.requests)
+	})
+}
+
 func TestBatcher_EachCallGetsItsResponse(t *testing.T) {
 	runBusy(t, func(t *testing.T, f *fixture) {
 		f.succeed(t, "a/", "b/")

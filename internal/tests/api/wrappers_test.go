@@ -54,7 +54,7 @@ func TestWrappers_AllOperations(t *testing.T) {
 			t.Parallel()
 			space := prefix(t) + "/"
 			a, b := newProcess(t, wrap(t, space)), newProcess(t, wrap(t, space))
-			for part, use := range map[string]func(ctx context.Context, t *testing.T, name string, a, b process){
+			for part, use := range map[string]func(ctx context.Context, t *testing.T, name string, a, b wrappedProgram){
 				"handles": useHandles, "Locks": useLocks, "losses": useLosses, "elections": useElections,
 				"barriers": useBarriers, "transactions": useTransactions,
 			} {
@@ -104,34 +104,34 @@ func tracedClient(t *testing.T) (*clientv3.Client, *tracetest.SpanRecorder) {
 	return c, spans
 }
 
-// process is what a service has.
-type process struct {
+// wrappedProgram is what a service has.
+type wrappedProgram struct {
 	client  *clientv3.Client
 	session *concurrency.Session
 	locks   *concurrency.Locks
 }
 
-func newProcess(t *testing.T, c *clientv3.Client) process {
-	p := process{c, session(t, c), concurrency.NewLocks(c)}
+func newProcess(t *testing.T, c *clientv3.Client) wrappedProgram {
+	p := wrappedProgram{c, session(t, c), concurrency.NewLocks(c)}
 	t.Cleanup(func() { assert.NoError(t, p.locks.Close(context.Background())) })
 	return p
 }
 
 // owns reports whether the comparisons are true.
-func (p process) owns(ctx context.Context, t *testing.T, cmps ...clientv3.Cmp) bool {
+func (p wrappedProgram) owns(ctx context.Context, t *testing.T, cmps ...clientv3.Cmp) bool {
 	resp, err := p.client.Txn(ctx).If(cmps...).Commit()
 	return assert.NoError(t, err) && resp.Succeeded
 }
 
 // awaitLine waits until the name has n participants.
-func (p process) awaitLine(ctx context.Context, t *testing.T, name string, n int) {
+func (p wrappedProgram) awaitLine(ctx context.Context, t *testing.T, name string, n int) {
 	etcdtest.Eventually(t, func() bool {
 		line, err := concurrency.Inspect(ctx, p.client, name, concurrency.WithLeases())
 		return err == nil && len(line.Participants) == n
 	}, "%s has %d participants", name, n)
 }
 
-func useHandles(ctx context.Context, t *testing.T, name string, a, b process) {
+func useHandles(ctx context.Context, t *testing.T, name string, a, b wrappedProgram) {
 	for _, k := range handleKinds {
 		first, second := k.handle(a.session, name), k.handle(b.session, name)
 		for range 2 { // the second time, a wrapper may have cached the keys
@@ -163,7 +163,7 @@ func useHandles(ctx context.Context, t *testing.T, name string, a, b process) {
 	a.awaitLine(ctx, t, name, 0)
 }
 
-func useLocks(ctx context.Context, t *testing.T, name string, a, b process) {
+func useLocks(ctx context.Context, t *testing.T, name string, a, b wrappedProgram) {
 	nothing := func(context.Context, *concurrency.Held) error { return nil }
 	for _, opt := range []concurrency.LockOption{concurrency.MaxWait(time.Minute), concurrency.Shared(), concurrency.Permits(2)} {
 		held, err := a.locks.Acquire(ctx, name, opt)
@@ -175,7 +175,7 @@ func useLocks(ctx context.Context, t *testing.T, name string, a, b process) {
 	var callers sync.WaitGroup
 	var tokens [4]atomic.Int64
 	for i := range 32 {
-		p, n := []process{a, b}[i%2], i/8
+		p, n := []wrappedProgram{a, b}[i%2], i/8
 		callers.Go(func() {
 			assert.NoError(t, p.locks.Do(ctx, concurrency.Name(name, strconv.Itoa(n)), func(ctx context.Context, h *concurrency.Held) error {
 				assert.Less(t, tokens[n].Swap(h.Token()), h.Token())
@@ -188,7 +188,7 @@ func useLocks(ctx context.Context, t *testing.T, name string, a, b process) {
 	require.NoError(t, a.locks.Health())
 }
 
-func useLosses(ctx context.Context, t *testing.T, name string, a, b process) {
+func useLosses(ctx context.Context, t *testing.T, name string, a, b wrappedProgram) {
 	err := a.locks.Do(ctx, name, func(work context.Context, h *concurrency.Held) error {
 		_, err := b.client.Delete(ctx, h.Key())
 		require.NoError(t, err)
@@ -208,7 +208,7 @@ func useLosses(ctx context.Context, t *testing.T, name string, a, b process) {
 	require.False(t, a.owns(ctx, t, owner))
 }
 
-func useElections(ctx context.Context, t *testing.T, name string, a, b process) {
+func useElections(ctx context.Context, t *testing.T, name string, a, b wrappedProgram) {
 	first, second := concurrency.NewElection(a.session, name), concurrency.NewElection(b.session, name)
 	_, err := second.Leader(ctx)
 	require.Equal(t, concurrency.ErrElectionNoLeader, err)
@@ -243,7 +243,7 @@ func useElections(ctx context.Context, t *testing.T, name string, a, b process) 
 	}), errWork)
 }
 
-func useBarriers(ctx context.Context, t *testing.T, name string, a, b process) {
+func useBarriers(ctx context.Context, t *testing.T, name string, a, b wrappedProgram) {
 	barrier := concurrency.NewBarrier(a.client, name)
 	for _, hold := range []func(context.Context) error{
 		barrier.Hold, func(ctx context.Context) error { return barrier.HoldWith(ctx, a.session) },
@@ -255,7 +255,7 @@ func useBarriers(ctx context.Context, t *testing.T, name string, a, b process) {
 		require.NoError(t, waiter.Wait(t))
 	}
 	var participants sync.WaitGroup
-	for _, p := range []process{a, b} {
+	for _, p := range []wrappedProgram{a, b} {
 		participants.Go(func() {
 			d := concurrency.NewDoubleBarrier(p.session, name+"-rounds", 2)
 			for range 2 {
@@ -266,8 +266,8 @@ func useBarriers(ctx context.Context, t *testing.T, name string, a, b process) {
 	participants.Wait()
 }
 
-func useTransactions(ctx context.Context, t *testing.T, name string, a, b process) {
-	transact := func(p process, apply func(concurrency.STM), opts ...concurrency.STMOption) error {
+func useTransactions(ctx context.Context, t *testing.T, name string, a, b wrappedProgram) {
+	transact := func(p wrappedProgram, apply func(concurrency.STM), opts ...concurrency.STMOption) error {
 		_, err := concurrency.NewSTM(p.client, func(s concurrency.STM) error { apply(s); return nil },
 			append(opts, concurrency.WithAbortContext(ctx))...)
 		return err
@@ -275,7 +275,7 @@ func useTransactions(ctx context.Context, t *testing.T, name string, a, b proces
 	const n = 8
 	var all sync.WaitGroup
 	for i := range n {
-		p := []process{a, b}[i%2]
+		p := []wrappedProgram{a, b}[i%2]
 		all.Go(func() {
 			assert.NoError(t, transact(p, func(s concurrency.STM) { s.Put(name, s.Get(name)+"|") }))
 			assert.NoError(t, transact(p, func(s concurrency.STM) {

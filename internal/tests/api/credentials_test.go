@@ -1,0 +1,72 @@
+package api_test
+
+import (
+	"context"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/metadata"
+
+	"example.com/etcd/concurrency/internal/etcdtest"
+)
+
+// A gateway lets only one user put keys. The user "" is the client itself.
+func TestCredentials_NoCallBenefitsFromAnother(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ allowed, denied string }{{"", "guest"}, {"admin", "guest"}, {"admin", ""}} {
+		t.Run(c.allowed+"-"+c.denied, func(t *testing.T) {
+			runService(t, func(t *testing.T, s *service) {
+				p := s.process("process")
+				p.setGateway(func(ctx context.Context, txn *pb.TxnRequest) error {
+					md, _ := metadata.FromOutgoingContext(ctx)
+					if user := append(md.Get("user"), "")[0]; user != c.allowed && keysPut(txn) != nil {
+						return rpctypes.ErrGRPCPermissionDenied
+					}
+					return nil
+				})
+				start := func(user string) (*etcdtest.Call, context.CancelFunc) {
+					ctx, cancel := context.WithCancel(t.Context())
+					if user != "" {
+						ctx = metadata.AppendToOutgoingContext(ctx, "user", user)
+					}
+					defer etcdtest.Settle()
+					return etcdtest.Go(func() error { return p.Do(ctx, "lock", noWork) }), cancel
+				}
+				held := mustAcquire(t, s.Locks, "lock")
+				first, giveUp := start(c.allowed)
+				denied, _ := start(c.denied)
+				last, _ := start(c.allowed)
+				place := etcdtest.Keys(t, s.outside, "lock/")[1].CreateRevision
+				giveUp()
+				require.ErrorIs(t, first.Wait(t), context.Canceled)
+				etcdtest.Settle()
+				require.Equal(t, place, etcdtest.Keys(t, s.outside, "lock/")[1].CreateRevision)
+				require.NoError(t, held.Release(t.Context()))
+				require.ErrorIs(t, denied.Wait(t), rpctypes.ErrPermissionDenied)
+				require.NoError(t, last.Wait(t))
+			})
+		})
+	}
+}
+
+// The client itself may do nothing, and the caller does not wait for the release.
+func TestCredentials_ReleaseKeepsThemInTheBackground(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		p.setGateway(func(ctx context.Context, _ *pb.TxnRequest) error {
+			if md, _ := metadata.FromOutgoingContext(ctx); !slices.Equal(md.Get("user"), []string{"admin"}) {
+				return rpctypes.ErrGRPCPermissionDenied
+			}
+			return nil
+		})
+		ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(t.Context(), "user", "admin"))
+		held, err := p.Acquire(ctx, "lock")
+		require.NoError(t, err)
+		cancel()
+		require.NoError(t, held.Release(ctx))
+		etcdtest.WaitKeys(t, s.outside, "lock/", 0)
+	})
+}

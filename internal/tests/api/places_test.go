@@ -1,0 +1,223 @@
+package api_test
+
+import (
+	"context"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/metadata"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
+)
+
+// A server with 50 requests a second shares a lock with two workers, in virtual time.
+func TestPlaces_BusyProcessGetsItsShare(t *testing.T) {
+	t.Parallel()
+	wait := concurrency.MaxWait(time.Second)
+	withDeadline := func(ctx context.Context, p *process, _ int) {
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		p.work(ctx)
+	}
+	for name, c := range map[string]struct {
+		ask         func(ctx context.Context, p *process, i int)
+		least, most float64 // turns of the server for one of a worker
+	}{
+		"MaxWait":  {func(ctx context.Context, p *process, _ int) { p.work(ctx, wait) }, 0.9, 1.2},
+		"Deadline": {withDeadline, 0.9, 1.2},
+		"Metadata": {func(ctx context.Context, p *process, i int) {
+			withDeadline(metadata.AppendToOutgoingContext(ctx, "request", strconv.Itoa(i)), p, i)
+		}, 0.9, 1.2},
+		"Permits": {func(ctx context.Context, p *process, _ int) { p.work(ctx, wait, concurrency.Permits(2)) }, 1.7, 2.4},
+		"Readers": {func(ctx context.Context, p *process, _ int) { p.work(ctx, wait, concurrency.Shared()) }, 10, 32},
+		"Mixed": {func(ctx context.Context, p *process, i int) {
+			if i%3 == 0 {
+				p.work(ctx, wait)
+			} else {
+				p.work(ctx, wait, concurrency.Shared())
+			}
+		}, 0.25, 2.4},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runService(t, func(t *testing.T, s *service) {
+				ctx, stop := context.WithCancel(t.Context())
+				server, workers := s.process("server"), []*process{s.process("one"), s.process("two")}
+				var running sync.WaitGroup
+				for _, worker := range workers {
+					running.Go(func() {
+						for ctx.Err() == nil {
+							worker.work(ctx)
+						}
+					})
+				}
+				for i := range 750 {
+					if i == 250 { // the calls have piled up
+						server.turns.Store(0)
+						workers[0].turns.Store(0)
+					}
+					running.Go(func() { c.ask(ctx, server, i) })
+					s.Sleep(20 * time.Millisecond)
+				}
+				share := float64(server.turns.Load()) / float64(workers[0].turns.Load())
+				stop()
+				running.Wait()
+				require.GreaterOrEqual(t, share, c.least)
+				require.LessOrEqual(t, share, c.most)
+			})
+		})
+	}
+}
+
+func TestPlaces_OutliveTheirCalls(t *testing.T) {
+	r := &record{}
+	runService(t, func(t *testing.T, s *service) {
+		other := s.process("other")
+		held := mustAcquire(t, other.Locks, "lock")
+		first := s.start("lock", concurrency.MaxWait(time.Minute))
+		place := etcdtest.Keys(t, s.outside, "lock/")[1].CreateRevision
+		second := s.start("lock")
+		s.Sleep(time.Minute)
+		requireNotAcquired(t, first.Wait(t), concurrency.ErrLocked)
+		require.NoError(t, held.Release(t.Context()))
+		require.NoError(t, second.Wait(t))
+		acquired, joined := r.one(t, "Acquired").line, r.of("Joined")
+		require.Equal(t, place, acquired.Token)
+		require.Len(t, joined, 2, "each call has joined")
+		require.Equal(t, acquired.ID, joined[1].line.ID)
+	}, r.option())
+}
+
+func TestPlaces_GoWithTheLastCall(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		mustAcquire(t, s.process("other").Locks, "lock", concurrency.Shared())
+		ctx, cancel := context.WithCancel(t.Context())
+		writer := startBlocked(t, ctx, func(ctx context.Context) error { return s.Do(ctx, "lock", noWork) })
+		reader := s.start("lock", concurrency.Shared())
+		laterWriter := s.start("lock", concurrency.MaxWait(time.Minute))
+		cancel()
+		require.ErrorIs(t, writer.Wait(t), context.Canceled)
+		require.NoError(t, promptly(t, reader), "the place of a later writer does not keep it out")
+		s.Sleep(time.Minute)
+		require.ErrorIs(t, laterWriter.Wait(t), concurrency.ErrLocked)
+		require.Len(t, etcdtest.Keys(t, s.outside, "lock/"), 1)
+	})
+}
+
+func TestPlaces_CallsAreServedInOrder(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		for _, opts := range [][]concurrency.LockOption{nil, {concurrency.Permits(3)}} {
+			held := mustAcquire(t, s.Locks, "lock")
+			var mu sync.Mutex
+			var served []int
+			var calls sync.WaitGroup
+			for i := range 20 {
+				calls.Go(func() {
+					ctx, cancel := context.WithCancel(t.Context())
+					defer cancel()
+					if i%4 == 0 { // it leaves its place to a later call
+						time.AfterFunc(time.Second, cancel)
+					}
+					_ = p.Do(ctx, "lock", func(context.Context, *concurrency.Held) error {
+						mu.Lock()
+						served = append(served, i)
+						mu.Unlock()
+						s.Sleep(time.Duration(50+20*i) * time.Millisecond)
+						return nil
+					}, opts...)
+				})
+				s.Sleep(10 * time.Millisecond)
+			}
+			s.Sleep(2 * time.Second)
+			require.NoError(t, held.Release(t.Context()))
+			calls.Wait()
+			require.Len(t, served, 15)
+			if opts != nil { // three begin at the same instant
+				require.ElementsMatch(t, []int{1, 2, 3}, served[:3])
+				served = served[3:]
+			}
+			require.IsIncreasing(t, served)
+		}
+	})
+}
+
+func TestPlaces_HandOverTakesOneRequest(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		former := mustAcquire(t, p.Locks, "lock")
+		first := former
+		var calls sync.WaitGroup
+		for range 20 {
+			calls.Go(func() {
+				assert.NoError(t, p.Do(t.Context(), "lock", func(ctx context.Context, held *concurrency.Held) error {
+					resp, err := s.outside.Txn(ctx).If(former.IsOwner()).Commit()
+					assert.True(t, err == nil && !resp.Succeeded, "the former holder owns nothing")
+					assert.Greater(t, held.Token(), former.Token())
+					former = held
+					return nil
+				}))
+			})
+		}
+		s.Sleep(10 * time.Millisecond)
+		p.sent()
+		require.NoError(t, first.Release(t.Context()))
+		calls.Wait()
+		_, requests := p.sent()
+		require.Equal(t, 21, requests)
+	})
+}
+
+func TestPlaces_EvictionFreesTheNameForOthers(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		hung := mustAcquire(t, s.Locks, "lock")
+		waiter := s.start("lock")
+		_, err := s.outside.Delete(t.Context(), hung.Key())
+		require.NoError(t, err)
+		s.Sleep(time.Second)
+		require.NoError(t, s.process("other").Do(t.Context(), "lock", noWork, concurrency.MaxWait(0)))
+		etcdtest.RequireBlocked(t, waiter)
+		err = s.Do(t.Context(), "lock", noWork, concurrency.MaxWait(time.Second))
+		requireNotAcquired(t, err, concurrency.ErrLocked)
+		require.ErrorContains(t, err, "the holder is in this process")
+		require.ErrorIs(t, hung.Release(t.Context()), concurrency.ErrLockLost)
+		require.NoError(t, waiter.Wait(t))
+	})
+}
+
+// The release is refused, because its key is gone, and with it the join of the next call.
+func TestPlaces_HandOverAfterUnnoticedEviction(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		other, next := s.process("other"), (*etcdtest.Call)(nil)
+		var rival *concurrency.Held
+		require.ErrorIs(t, s.Do(t.Context(), "lock", func(ctx context.Context, held *concurrency.Held) error {
+			next = etcdtest.Go(func() error { return s.Do(t.Context(), "lock", noWork) })
+			_, err := s.outside.Delete(ctx, held.Key())
+			rival = mustAcquire(t, other.Locks, "lock")
+			return err
+		}), concurrency.ErrKeyDeleted)
+		etcdtest.RequireBlocked(t, next)
+		require.NoError(t, rival.Release(t.Context()))
+		require.NoError(t, next.Wait(t))
+	})
+}
+
+func TestPlaces_WaitingReadersEnterTogether(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("readers")
+		held := mustAcquire(t, s.Locks, "lock")
+		readers := etcdtest.Go(func() error {
+			together(100, func(int) { p.work(t.Context(), concurrency.Shared()) })
+			return nil
+		})
+		etcdtest.RequireBlocked(t, readers)
+		require.NoError(t, held.Release(t.Context()))
+		s.Sleep(90 * time.Millisecond)
+		require.EqualValues(t, 100, p.turns.Load())
+		require.NoError(t, readers.Wait(t))
+	})
+}
