@@ -53,6 +53,7 @@ func TestFinished_WaitsForTheReleaseOfALostLock(t *testing.T) {
 			virtualLockTest(t, func(t *testing.T, l *lockTest) {
 				r, trace := ends()
 				release := tc.hold(t, l, trace)
+				defer func() { _ = release(t.Context()) }() // Close waits for it
 				tc.lose(l, t)
 				time.Sleep(time.Minute)
 				require.Equal(t, []string{"Lost"}, r.names())
