@@ -163,6 +163,16 @@ func TestBatcher_CallerGivesUp(t *testing.T) {
 	})
 }
 
+// The caller goes after its call was applied, and before the others have their results.
+func TestBatcher_CallerMissesItsResult(t *testing.T) {
+	runBusy(t, func(t *testing.T, f *fixture) {
+		c := &call{Call: f.put("a/")}
+		require.NoError(t, sendTogether(t.Context(), []*call{c}))
+		require.Positive(t, c.sent.Load(), "so it is uncertain")
+		require.False(t, c.outcome().Uncertain)
+	})
+}
+
 func TestBatcher_FalseGuard(t *testing.T) {
 	runBusy(t, func(t *testing.T, f *fixture) {
 		rev := (<-f.start(t.Context(), f.put("taken/"))).Header.Revision
