@@ -196,7 +196,8 @@ func TestBatcher_FalseGuard(t *testing.T) {
 			require.Equal(t, refused, r.Refused)
 			require.False(t, r.Uncertain)
 		}
-		require.Equal(t, [][]string{{"a/", "b/", "c/", "d/", "e/", "f/"}, {"a/", "d/", "f/"}}, f.requests)
+		all := []string{"a/", "b/", "c/", "d/", "e/", "f/"}
+		require.Equal(t, [][]string{all, all, {"a/", "d/", "f/"}}, f.requests)
 	})
 }
 
