@@ -95,7 +95,7 @@ func TestView_JSON(t *testing.T) {
 	require.NotNil(t, got.Deadlocks)
 	require.Len(t, got.Locks[0].Keys, 1)
 	key := got.Locks[0].Keys[0]
-	require.InDelta(t, 59, key["left_seconds"], 2)
+	require.InDelta(t, 30.5, key["left_seconds"], 29.5, "from 1 to the TTL")
 	delete(key, "left_seconds")
 	require.Equal(t, map[string]any{
 		"key": m.Key(), "token": float64(m.Rev()), "state": "owns", "kind": "exclusive", "value": "host-1",

@@ -3,6 +3,7 @@ package keepalive
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -240,23 +241,25 @@ func TestARenewalIsSentWhetherTheOneBeforeWasAnsweredOrNot(t *testing.T) {
 
 // Renewals that are due within a tenth of an interval are sent too, and one that may break the stream is sent last.
 func TestRenewalsAreSentTogether(t *testing.T) {
-	for range 20 {
-		now := time.Now()
-		r := &Renewals{reopenAt: now.Add(time.Hour), timer: time.AfterFunc(time.Hour, func() {}), kept: map[*Renewal]struct{}{}}
-		defer r.timer.Stop()
-		s := streamOf(kept(1))
-		r.streams = []*stream{s}
-		for id, due := range []time.Duration{0, 0, 0, 900 * time.Millisecond, 5 * time.Second} {
-			k := kept(v3.LeaseID(id + 1))
-			k.due, k.suspect = now.Add(due), id == 1
-			r.kept[k] = struct{}{}
+	synctest.Test(t, func(t *testing.T) {
+		for range 20 {
+			now := time.Now()
+			r := &Renewals{reopenAt: now.Add(time.Hour), timer: time.AfterFunc(time.Hour, func() {}), kept: map[*Renewal]struct{}{}}
+			defer r.timer.Stop()
+			s := streamOf(kept(1))
+			r.streams = []*stream{s}
+			for id, due := range []time.Duration{0, 0, 0, 900 * time.Millisecond, 5 * time.Second} {
+				k := kept(v3.LeaseID(id + 1))
+				k.due, k.suspect = now.Add(due), id == 1
+				r.kept[k] = struct{}{}
+			}
+			r.send()
+			require.Len(t, s.unsent, 4)
+			require.EqualValues(t, 2, s.unsent[3].of.ID)
+			require.NotContains(t, s.owed, v3.LeaseID(5))
+			require.WithinRange(t, r.wake, now, now.Add(5*time.Second))
 		}
-		r.send()
-		require.Len(t, s.unsent, 4)
-		require.EqualValues(t, 2, s.unsent[3].of.ID)
-		require.NotContains(t, s.owed, v3.LeaseID(5))
-		require.WithinRange(t, r.wake, now, now.Add(5*time.Second))
-	}
+	})
 }
 
 // A stream breaks while the renewals of two leases are not answered.

@@ -106,15 +106,14 @@ func TestProxyRefuse(t *testing.T) {
 }
 
 func TestProxyDelay(t *testing.T) {
-	const delay, calls = 50 * time.Millisecond, 100
+	const delay, calls = 50 * time.Millisecond, 1000
 	client, proxy := through(t)
 	proxy.Delay(delay)
 	start := time.Now()
 	require.NoError(t, put(t.Context(), client, t.Name()).Wait(t))
 	require.GreaterOrEqual(t, time.Since(start), 2*delay, "there and back")
 
-	// One after the other these would take 100 round trips.
-	start = time.Now()
+	// One after the other, these would take longer than Wait allows.
 	var wg sync.WaitGroup
 	for i := range calls {
 		wg.Go(func() {
@@ -124,8 +123,7 @@ func TestProxyDelay(t *testing.T) {
 			}
 		})
 	}
-	wg.Wait()
-	require.Less(t, time.Since(start), calls*2*delay/2, "many can be under way")
+	require.NoError(t, etcdtest.Go(func() error { wg.Wait(); return nil }).Wait(t))
 }
 
 func TestProxyClose(t *testing.T) {
