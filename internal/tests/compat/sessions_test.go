@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/goleak"
 	"google.golang.org/grpc/codes"
@@ -70,6 +71,8 @@ var sessionRows = []row{
 		{name: "Unavailable", run: refusing(codes.Unavailable), on: virtualServer, paths: directPath},
 		{name: "Internal", run: refusing(codes.Internal), on: virtualServer, paths: directPath},
 		{name: "ResourceExhausted", run: refusing(codes.ResourceExhausted), on: virtualServer, paths: directPath},
+		{name: "Unknown", run: refusing(codes.Unknown), on: virtualServer, paths: directPath},
+		{name: "Unauthenticated", run: refusing(codes.Unauthenticated), on: virtualServer, paths: directPath},
 	}},
 	{"S11", "after a pause beyond the deadline, the first Ctx.Err reports the end", []part{
 		{run: pausedBeyondDeadline, on: realServer, paths: remotePaths, upstream: "contexts live after the pause"},
@@ -285,7 +288,7 @@ func causeOrphaned(e *env) error {
 
 func noSuchLease(e *env) error {
 	_, err := e.lib.Open(e.client(), library.SessionOptions{Lease: 4711})
-	if err == nil || err == library.ErrNoSession {
+	if err != rpctypes.ErrLeaseNotFound {
 		return fmt.Errorf("returned %v", err)
 	}
 	return nil
@@ -308,8 +311,8 @@ func noAnswer(e *env) error {
 	if !returned(call, ttl*time.Second+e.soon()) {
 		return errors.New("blocked")
 	}
-	if call.Err() == nil {
-		return errors.New("a session without a response")
+	if !errors.Is(call.Err(), context.DeadlineExceeded) {
+		return fmt.Errorf("returned %w", call.Err())
 	}
 	return nil
 }
@@ -364,16 +367,28 @@ func clientClosed(e *env) error {
 	client, err := etcdtest.NewClient(e.cluster.Endpoints()...)
 	e.must(err)
 	e.must(client.Close())
-	call := etcdtest.Go(func() error {
-		_, err := e.lib.Open(client, library.SessionOptions{})
+	open := func(o library.SessionOptions) error {
+		call := etcdtest.Go(func() error {
+			_, err := e.lib.Open(client, o)
+			return err
+		})
+		return ends(call, e.soon(), context.Canceled)
+	}
+	if err := open(library.SessionOptions{}); err != nil || !ours(e.lib) {
 		return err
-	})
-	return ends(call, e.soon(), context.Canceled)
+	}
+	return open(library.SessionOptions{Ctx: e.Context()})
 }
 
 func closeTwice(e *env) error {
-	s := e.party(partyOptions{}).session
-	return cmp.Or(s.Close(), s.Close())
+	p := e.party(partyOptions{})
+	if err := cmp.Or(p.session.Close(), p.session.Close()); err != nil {
+		return err
+	}
+	if n := p.faults.Count(fault.Revoke); n != 1 {
+		return fmt.Errorf("%d revocations", n)
+	}
+	return nil
 }
 
 func closeBounded(e *env) error {
@@ -383,9 +398,14 @@ func closeBounded(e *env) error {
 	e.must(err)
 	s := e.session(client, library.SessionOptions{Lease: lease.ID})
 	stall(time.Hour)
-	call := etcdtest.Go(s.Close)
-	if !returned(call, ttl*time.Second+e.soon()) {
-		return errors.New("blocked")
+	for range 2 {
+		call := etcdtest.Go(s.Close)
+		if !returned(call, ttl*time.Second+e.soon()) {
+			return errors.New("blocked")
+		}
+		if call.Err() != context.DeadlineExceeded {
+			return fmt.Errorf("returned %w", call.Err())
+		}
 	}
 	return nil
 }
@@ -558,8 +578,9 @@ func refusing(code codes.Code) func(*env) error {
 	return func(e *env) error {
 		const sessions, seconds = 20, 5
 		client, network := e.remote()
+		var all []library.Session
 		for range sessions {
-			e.session(client, library.SessionOptions{TTL: 10})
+			all = append(all, e.session(client, library.SessionOptions{TTL: 10}))
 		}
 		refusal := "refused-" + code.String()
 		network.SetScope(virtual.RenewalsOnly)
@@ -569,6 +590,13 @@ func refusing(code codes.Code) func(*env) error {
 		time.Sleep(seconds * time.Second)
 		if n := e.bubble.Faults()[refusal]; n > 4*seconds {
 			return fmt.Errorf("%d attempts in %d s", n, seconds)
+		}
+		network.Calm()
+		time.Sleep(time.Minute)
+		for _, s := range all {
+			if closed(s.Done()) && ours(e.lib) { // upstream's end on some codes
+				return errors.New("a session has not survived")
+			}
 		}
 		return nil
 	}
