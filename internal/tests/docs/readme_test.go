@@ -20,7 +20,6 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m, etcdtest.IgnoreServer()...) }
 
 const (
-	root   = "../../.."
 	module = "example.com/etcd/concurrency"
 	// address is where the programs of the pages look for etcd.
 	address = "localhost:2379"
