@@ -12,6 +12,7 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency/internal/tests/library"
 	"example.com/etcd/concurrency/internal/tests/robustness/workload"
@@ -33,7 +34,7 @@ type childSpec struct {
 type childHost struct{ childSpec }
 
 // Connect implements [workload.Host]. A client logs in when it is created, and the faults have begun by then.
-func (h childHost) Connect(string) (client *clientv3.Client, err error) {
+func (h childHost) Connect(string, ...grpc.DialOption) (client *clientv3.Client, err error) {
 	for range 20 {
 		if client, err = clientv3.New(h.Credentials.config(h.Endpoints)); err == nil {
 			break

@@ -59,6 +59,8 @@ type Life struct {
 	Created time.Duration `json:"created,omitempty"` // when the event arrived
 	Deleted int64         `json:"deleted,omitempty"` // the revision, 0: the key exists
 	Gone    time.Duration `json:"gone,omitempty"`    // when the event of the deletion arrived
+
+	Repeated bool `json:"repeated,omitempty"` // a proxy may have created it, without the knowledge of its session
 }
 
 // Nested separates the name of a lock from the number of a lock below it.

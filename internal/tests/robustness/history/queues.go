@@ -144,10 +144,12 @@ func (h Hold) after(other Hold) bool {
 // checkCrowds finds more owners of a kind at a time than are allowed.
 func checkCrowds(h History) (found []Violation) {
 	byName(h.Holds(), func(name string, holds []Hold) {
-		for i, a := range holds {
-			tokens := map[int64]bool{a.Token: true}
-			for _, b := range holds[:i] { // they began before
-				if a.beside(b) && b.End > a.Start {
+		var inside []Hold
+		for _, a := range holds {
+			inside = append(slices.DeleteFunc(inside, func(b Hold) bool { return b.End <= a.Start }), a)
+			tokens := map[int64]bool{}
+			for _, b := range inside {
+				if a.beside(b) {
 					tokens[b.Token] = true
 				}
 			}
@@ -165,6 +167,9 @@ func checkOverlaps(h History) (found []Violation) {
 	byName(h.Holds(), func(name string, holds []Hold) {
 		for i, a := range holds {
 			for _, b := range holds[i+1:] {
+				if b.Start >= a.End {
+					break
+				}
 				if a.again(b) || a.beside(b) {
 					continue
 				}

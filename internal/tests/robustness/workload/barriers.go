@@ -16,7 +16,7 @@ import (
 
 const barrierKey = "/held"
 
-func (r *Run) barrier(i int) string { return fmt.Sprintf("%sbarrier-%d", queues, i) }
+func (r *Run) barrier(i int) string { return fmt.Sprint(barriers, i) }
 
 func (w *worker) anyBarrier() (b *concurrency.Barrier, name string) {
 	name = w.barrier(w.rnd.IntN(w.Plan.Locks))

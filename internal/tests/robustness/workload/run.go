@@ -11,6 +11,7 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency/internal/retry"
 	"example.com/etcd/concurrency/internal/tests/library"
@@ -24,12 +25,15 @@ const (
 	guarded   = "guarded/"  // written under the guard of an ownership
 	registers = "register/" // read and written by transactions
 	alarms    = "alarm/"    // for transactions that wait until the value changes
+
+	locks    = queues + "lock-" // that all nodes use
+	barriers = queues + "barrier-"
 )
 
 // Host is where a run happens: virtual time with one server, or real time with several.
 type Host interface {
 	// Connect returns a new client. The run closes it.
-	Connect(name string) (*clientv3.Client, error)
+	Connect(name string, opts ...grpc.DialOption) (*clientv3.Client, error)
 	// Revision returns the revision of the store, or false if no server answers.
 	Revision() (rev int64, ok bool)
 	// LeaseTTL returns how long a lease has left, in whole seconds, negative if it does not exist. It returns false if
@@ -52,6 +56,7 @@ type Run struct {
 
 	rec     *history.Recorder
 	audit   *auditor
+	proxy   *proxy
 	calm    chan struct{} // closed when the faults are over
 	resting chan struct{} // closed when workers must not begin anything new
 	lasted  time.Duration
@@ -80,6 +85,7 @@ func New(host Host, p Plan, since time.Time, libs ...library.Library) (*Run, err
 		revoked: map[int64]revocation{}, denied: map[[2]string]string{}, shared: map[int64]time.Duration{},
 	}
 	r.audit = newAuditor(r.rec, host.Delay)
+	r.proxy = &proxy{Run: r, rnd: r.Rand("proxy"), unknown: map[position][]revisions{}}
 	var err error
 	if r.Operator, err = host.Connect("operator"); err != nil {
 		return nil, err
@@ -89,7 +95,14 @@ func New(host Host, p Plan, since time.Time, libs ...library.Library) (*Run, err
 			Run: r, Conditions: newConditions(p.exact()), Name: fmt.Sprintf("client-%d", i), lib: lib,
 			who: history.Who{Client: p.FirstClient + i, Package: lib.Name}, pending: map[*pendingCall]bool{},
 		}
-		if n.client, err = host.Connect(n.Name); err != nil {
+		var opts []grpc.DialOption
+		if n.here() {
+			opts = append(opts, grpc.WithChainUnaryInterceptor(r.proxy.intercept))
+		}
+		if p.Repeats > 0 {
+			n.Disturb(Span{0, forever}, false)
+		}
+		if n.client, err = host.Connect(n.Name, opts...); err != nil {
 			r.Close()
 			return nil, err
 		}
@@ -162,7 +175,7 @@ func violation(pkg, property string, at time.Duration, format string, args ...an
 	return history.Violation{Property: property, Package: pkg, At: at, Text: fmt.Sprintf(format, args...)}
 }
 
-func (r *Run) lock(i int) string     { return fmt.Sprintf("%slock-%d", queues, i) }
+func (r *Run) lock(i int) string     { return fmt.Sprint(locks, i) }
 func (r *Run) election(i int) string { return fmt.Sprintf("%selection-%d", queues, i) }
 
 // runElection is the election of all calls of RunLeader.

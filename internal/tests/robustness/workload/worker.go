@@ -23,8 +23,9 @@ type worker struct {
 	index   int // among the workers of the node
 	session *session
 	service *service
-	number  int  // of values that it has written
-	failed  bool // a call of the current piece of work has failed
+	habit   *habit // nil: none
+	number  int    // of values that it has written
+	failed  bool   // a call of the current piece of work has failed
 }
 
 // work does random work until resting is closed or ctx ends.
@@ -176,6 +177,8 @@ func (n *Node) setPending(c *pendingCall, pending bool) {
 func (w *worker) patience() time.Duration {
 	ttl := w.Plan.ShortestTTL()
 	switch {
+	case w.habit != nil:
+		return w.habit.limit
 	case closed(w.calm):
 		return 0
 	case w.Plan.Hasty && w.rnd.IntN(4) != 0: // about one to three round trips
@@ -188,10 +191,18 @@ func (w *worker) patience() time.Duration {
 
 // releaseLimit is patience for a release. Some contexts have ended before it.
 func (w *worker) releaseLimit() time.Duration {
-	if w.here() && !closed(w.calm) && w.rnd.IntN(8) == 0 {
+	if w.here() && !closed(w.calm) && w.oneIn(8) {
 		return -1
 	}
 	return w.patience()
+}
+
+// oneIn draws whether to do something that is not part of the work itself. A worker with a habit rarely does.
+func (w *worker) oneIn(n int) bool {
+	if w.habit != nil {
+		n *= 32
+	}
+	return w.rnd.IntN(n) == 0
 }
 
 // brief is the longest hold after the faults.
@@ -199,6 +210,9 @@ const brief = 50 * time.Millisecond
 
 // holdTime returns how long to hold a lock: mostly briefly, and sometimes long enough for a fault to end it.
 func (w *worker) holdTime() time.Duration {
+	if w.habit != nil {
+		return w.habit.hold
+	}
 	if !closed(w.calm) && !w.Plan.Hasty && w.rnd.IntN(w.Plan.LongHolds) == 0 {
 		return w.Plan.round(between(w.rnd, brief, 3*w.Plan.ShortestTTL()))
 	}

@@ -1,0 +1,69 @@
+package workload
+
+import (
+	"context"
+	"fmt"
+	"time"
+)
+
+// longStreak is how many locks in a row a session has to find free before it sends short joins.
+const longStreak = 256
+
+// habit replaces what a worker would draw for each call, so that it takes many locks at a known pace.
+type habit struct {
+	hold  time.Duration
+	limit time.Duration // of the context of a call; 0: none
+}
+
+// streaks takes free locks, so that short joins are sent: by a Locks on even nodes, and by a session on odd ones.
+func (w *worker) streaks(ctx context.Context) {
+	if w.who.Client%2 == 1 {
+		defer w.closeSession()
+		w.takeFreeLocks(ctx, func() bool { return w.reopen(ctx) }, func(caller *worker, name string) {
+			caller.takeOnce(ctx, w.session, name, false)
+		})
+		return
+	}
+	w.openService()
+	defer w.closeService()
+	w.takeFreeLocks(ctx, func() bool { return true }, func(caller *worker, name string) {
+		caller.useService(ctx, w.service, lockRequest{name: name, began: w.Now(), maxWait: -1}, false)
+	})
+}
+
+// takeFreeLocks takes locks that nobody else wants, several at a time, until the faults are over. Now and then one is a
+// lock of all nodes, so that a short join meets a queue that is not empty.
+//
+// Faults may end streaks faster than a steady pace builds them. So each begins with all its locks at once.
+func (w *worker) takeFreeLocks(ctx context.Context, ready func() bool, take func(caller *worker, name string)) {
+	const names = longStreak + 16 // they recur, and so do their keys
+	var going bool                // the streak
+	for next, due := 0, w.Now(); Pause(ctx, due-w.Now()) && !closed(w.calm); {
+		before := w.session
+		if !ready() {
+			due = w.Now() + between(w.rnd, 0, w.Plan.ShortestTTL())
+			continue
+		}
+		n := names
+		if going = going && w.session == before; going {
+			n = 1 + w.rnd.IntN(w.Plan.Burst)
+		}
+		wanted := make(chan string, n)
+		contested := going && w.rnd.IntN(2*longStreak) < n
+		if contested {
+			wanted <- w.anyLock()
+		}
+		for ; len(wanted) < n; next++ {
+			wanted <- fmt.Sprintf("%sown-%s%d", queues, w.valuePrefix(), next%names)
+		}
+		due, w.failed = w.Now()+time.Duration(n)*time.Second/time.Duration(w.Plan.Streak), false
+		w.concurrently(n, func(caller *worker) {
+			caller.habit = &habit{hold: between(caller.rnd, 0, brief/10), limit: w.Plan.ShortestTTL()}
+			take(caller, <-wanted)
+		})
+		if !going && !w.failed {
+			due = w.Now()
+		}
+		going = !w.failed && !contested
+	}
+}
