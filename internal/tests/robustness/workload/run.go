@@ -62,10 +62,11 @@ type Run struct {
 	lasted  time.Duration
 	stacks  string // of all goroutines, if something has not ended in time
 
-	led     atomic.Int64 // functions that RunLeader has run
-	met     atomic.Int64 // participants that have left a double barrier
-	streams atomic.Int64 // calls of Observe and Leaders
-	steps   atomic.Int64 // calls that the functions of transactions have made
+	led     atomic.Int64   // functions that RunLeader has run
+	met     atomic.Int64   // participants that have left a double barrier
+	streams atomic.Int64   // calls of Observe and Leaders
+	steps   atomic.Int64   // calls that the functions of transactions have made
+	turns   []atomic.Int64 // by demand
 
 	mu         sync.Mutex // guards the fields below
 	violations []history.Violation
@@ -84,6 +85,7 @@ func New(host Host, p Plan, since time.Time, libs ...library.Library) (*Run, err
 		calm: make(chan struct{}), resting: make(chan struct{}),
 		revoked: map[int64]revocation{}, denied: map[[2]string]string{}, shared: map[int64]time.Duration{},
 	}
+	r.turns = make([]atomic.Int64, len(p.Demands))
 	r.audit = newAuditor(r.rec, host.Delay)
 	r.proxy = &proxy{Run: r, rnd: r.Rand("proxy"), unknown: map[position][]revisions{}}
 	var err error

@@ -27,7 +27,7 @@ func (w *worker) streaks(ctx context.Context) {
 	w.openService()
 	defer w.closeService()
 	w.takeFreeLocks(ctx, func() bool { return true }, func(caller *worker, name string) {
-		caller.useService(ctx, w.service, lockRequest{name: name, began: w.Now(), maxWait: -1}, false)
+		caller.useService(ctx, w.service, newRequest(name, "", w.Now()), false)
 	})
 }
 
