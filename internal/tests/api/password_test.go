@@ -45,7 +45,7 @@ func TestChangedPassword_LoginsDoNotGrowWithLocksOrSessions(t *testing.T) {
 			var all []*concurrency.Session
 			var held []context.Context
 			for i := range sessions {
-				s := session(t, c, concurrency.WithTTL(8))
+				s := session(t, c, concurrency.WithTTL(shortTTL))
 				all = append(all, s)
 				for j := range locksOfEach {
 					m := concurrency.NewMutex(s, fmt.Sprintf("locks/%d-%d", i, j))
