@@ -4,12 +4,14 @@ import (
 	"context"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/metadata"
 
+	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
@@ -42,7 +44,8 @@ func TestCredentials_NoCallBenefitsFromAnother(t *testing.T) {
 				place := etcdtest.Keys(t, s.outside, "lock/")[1].CreateRevision
 				giveUp()
 				require.ErrorIs(t, first.Wait(t), context.Canceled)
-				etcdtest.Settle()
+				late, _ := start(c.denied) // which proves its permission on arrival
+				require.ErrorIs(t, late.Wait(t), rpctypes.ErrPermissionDenied)
 				require.Equal(t, place, etcdtest.Keys(t, s.outside, "lock/")[1].CreateRevision)
 				require.NoError(t, held.Release(t.Context()))
 				require.ErrorIs(t, denied.Wait(t), rpctypes.ErrPermissionDenied)
@@ -68,5 +71,36 @@ func TestCredentials_ReleaseKeepsThemInTheBackground(t *testing.T) {
 		cancel()
 		require.NoError(t, held.Release(ctx))
 		etcdtest.WaitKeys(t, s.outside, "lock/", 0)
+	})
+}
+
+// The call has inherited a place, and the session is lost while it proves its permission.
+func TestCredentials_PlaceIsLostDuringTheProof(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process", concurrency.WithTTL(5))
+		held := mustAcquire(t, s.Locks, "lock")
+		ctx, giveUp := context.WithCancel(t.Context())
+		startBlocked(t, ctx, func(ctx context.Context) error { return p.Do(ctx, "lock", noWork) })
+		var token int64
+		heir := startBlocked(t, metadata.AppendToOutgoingContext(t.Context(), "request", "7"), func(ctx context.Context) error {
+			return p.Do(ctx, "lock", func(_ context.Context, held *concurrency.Held) error {
+				token = held.Token()
+				return nil
+			})
+		})
+		giveUp()
+		etcdtest.Settle()
+		p.setGateway(func(context.Context, *pb.TxnRequest) error {
+			p.setGateway(nil)
+			p.network.Stall(10 * time.Second)
+			return nil
+		})
+		require.NoError(t, held.Release(t.Context()))
+		rival := mustAcquire(t, s.Locks, "lock")
+		s.Sleep(time.Minute)
+		etcdtest.RequireBlocked(t, heir)
+		require.NoError(t, rival.Release(t.Context()))
+		require.NoError(t, heir.Wait(t))
+		require.Greater(t, token, rival.Token())
 	})
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/metadata"
 
 	"example.com/etcd/concurrency"
@@ -97,7 +98,8 @@ func TestPlaces_GoWithTheLastCall(t *testing.T) {
 		mustAcquire(t, s.process("other").Locks, "lock", concurrency.Shared())
 		ctx, cancel := context.WithCancel(t.Context())
 		writer := startBlocked(t, ctx, func(ctx context.Context) error { return s.Do(ctx, "lock", noWork) })
-		reader := s.start("lock", concurrency.Shared())
+		s.Sleep(time.Minute)
+		reader := s.start("lock", concurrency.Shared(), concurrency.MaxWait(30*time.Second))
 		laterWriter := s.start("lock", concurrency.MaxWait(time.Minute))
 		cancel()
 		require.ErrorIs(t, writer.Wait(t), context.Canceled)
@@ -219,5 +221,45 @@ func TestPlaces_WaitingReadersEnterTogether(t *testing.T) {
 		s.Sleep(90 * time.Millisecond)
 		require.EqualValues(t, 100, p.turns.Load())
 		require.NoError(t, readers.Wait(t))
+	})
+}
+
+func TestPlaces_PanicOfTheClientReachesTheCall(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		held := mustAcquire(t, p.Locks, "lock")
+		reader := startBlocked(t, t.Context(), func(ctx context.Context) error {
+			assert.PanicsWithValue(t, "interceptor", func() { _ = p.Do(ctx, "lock", noWork, concurrency.Shared()) })
+			return nil
+		})
+		p.setGateway(func(_ context.Context, txn *pb.TxnRequest) error {
+			if keysPut(txn) != nil {
+				p.setGateway(nil)
+				panic("interceptor")
+			}
+			return nil
+		})
+		require.NoError(t, held.Release(t.Context()))
+		require.NoError(t, reader.Wait(t))
+		require.NoError(t, p.try(t))
+	})
+}
+
+func TestPlaces_PanicInAHandOverLeavesNoKey(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		held := mustAcquire(t, p.Locks, "lock")
+		ctx, giveUp := context.WithCancel(t.Context())
+		next := startBlocked(t, ctx, func(ctx context.Context) error { return p.Do(ctx, "lock", noWork) })
+		p.setGateway(func(_ context.Context, txn *pb.TxnRequest) error {
+			p.setGateway(nil)
+			giveUp()
+			require.ErrorIs(t, next.Wait(t), context.Canceled)
+			s.repeat([]*pb.TxnRequest{txn})
+			panic("interceptor")
+		})
+		require.Panics(t, func() { _ = held.Release(t.Context()) })
+		s.Sleep(time.Second)
+		require.Empty(t, etcdtest.Keys(t, s.outside, "lock/"))
 	})
 }

@@ -1,0 +1,56 @@
+package api_test
+
+import (
+	"context"
+	"io"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"example.com/etcd/concurrency"
+)
+
+// The only commit whose duration is known took longer than the others may, and has no successor. In virtual time.
+func TestSTM_OneSlowCommitStopsNoOthers(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		p.setGateway(func(context.Context, *pb.TxnRequest) error {
+			p.setGateway(nil)
+			s.Sleep(600 * time.Millisecond)
+			return nil
+		})
+		var running sync.WaitGroup
+		running.Go(func() {
+			attempts := 0
+			_, _ = concurrency.NewSTM(p.client, func(stm concurrency.STM) error {
+				stm.Put("key", stm.Get("key")+"slow")
+				if attempts++; attempts > 1 {
+					s.Sleep(30 * time.Millisecond)
+					return io.EOF
+				}
+				return nil
+			})
+		})
+		var committed atomic.Int64
+		for i := range 200 {
+			s.Sleep(20 * time.Millisecond)
+			running.Go(func() {
+				ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+				defer cancel()
+				_, err := concurrency.NewSTM(p.client, func(stm concurrency.STM) error {
+					stm.Put("key", stm.Get("key")+".")
+					return nil
+				}, concurrency.WithAbortContext(ctx))
+				if err == nil && i >= 100 {
+					committed.Add(1)
+				}
+			})
+		}
+		running.Wait()
+		require.EqualValues(t, 100, committed.Load())
+	})
+}
