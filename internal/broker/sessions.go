@@ -121,7 +121,7 @@ func (all *sessions) explain(ctx context.Context, err error) error {
 	case ctx.Err() != nil:
 		return errs.Join(ctx.Err(), all.health())
 	}
-	return cmp.Or(all.health(), ErrUnavailable)
+	return cmp.Or(all.health(), errNoResponse)
 }
 
 func (all *sessions) close(ctx context.Context) (err error) {

@@ -130,6 +130,41 @@ func TestKeys_RepeatedJoinsGoWithTheNextCall(t *testing.T) {
 	})
 }
 
+// The join is repeated while the response to the release is on its way, and another call is already waiting.
+func TestKeys_StrayBeforeItsNumberIsFree(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		open := func() holder { return viaSession(permitOf(1))(t, p, "lock") }
+		first, second := open(), open()
+		require.NoError(t, first.take(t.Context()))
+		join, _ := p.sent()
+		var waiter *etcdtest.Call
+		p.setGateway(func(_ context.Context, release *pb.TxnRequest) error {
+			p.setGateway(nil)
+			s.repeat([]*pb.TxnRequest{release, join[0]})
+			waiter = startBlocked(t, t.Context(), second.take)
+			return nil
+		})
+		require.NoError(t, first.giveBack(t.Context()))
+		require.NoError(t, promptly(t, waiter))
+	})
+}
+
+func TestKeys_StrayReaderBesideALongOne(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		open := func(name string) holder { return viaLocks(concurrency.Shared())(t, p, name) }
+		require.NoError(t, open("lock").take(t.Context()))
+		p.sent()
+		useTogether(t, 3, open)
+		txns, _ := p.sent()
+		s.repeat(slices.DeleteFunc(txns, func(txn *pb.TxnRequest) bool { return keysPut(txn) == nil }))
+		useTogether(t, 1, open)
+		s.Sleep(time.Second)
+		require.Len(t, etcdtest.Keys(t, s.outside, "lock/"), 1)
+	})
+}
+
 func TestKeys_StraysOfOtherKindsAreNoRivals(t *testing.T) {
 	eachNumbered(t, func(t *testing.T, s *service, p *process, open func(string) holder) {
 		useTogether(t, 1, open)
