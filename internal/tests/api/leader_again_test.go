@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -70,6 +71,55 @@ func TestRunLeader_GivenLeaseServesTheFirstSession(t *testing.T) {
 		for _, lease := range leases {
 			require.False(t, lives(t, c, lease))
 		}
+	})
+}
+
+// Another client renews the given lease, so it outlives the first session, and so does its key.
+func TestRunLeader_GivenLeaseSurvivesAnOutage(t *testing.T) {
+	t.Parallel()
+	for _, role := range []string{"leader", "standby"} {
+		t.Run(role, func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				t, c, network := remote(b)
+				other, _ := b.Client("other")
+				given := granted(t, other, 10)
+				session(t, other, concurrency.WithLease(given))
+				rival := concurrency.NewElection(session(t, other), "name")
+				if role == "standby" {
+					require.NoError(t, rival.Campaign(t.Context(), "rival"))
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+				defer cancel()
+				time.AfterFunc(time.Second, func() { network.Set("refused-NoLeader", 1); network.Cut() })
+				time.AfterFunc(30*time.Second, func() { network.Calm(); _ = rival.Resign(ctx) })
+				err := concurrency.RunLeader(ctx, c, "name", "v", func(ctx context.Context, e *concurrency.Election) error {
+					if e.Session().Lease() == given {
+						<-ctx.Done()
+					}
+					require.Equal(t, 10*time.Second, e.Session().TTL())
+					return nil
+				}, concurrency.WithLease(given))
+				require.NoError(t, err)
+				require.Greater(t, b.Now(), 30*time.Second)
+				require.False(t, lives(t, other, given))
+			})
+		})
+	}
+}
+
+func TestRunLeader_GivenLeaseThatMayNotBeRevoked(t *testing.T) {
+	t.Parallel()
+	virtualElectionTest(t, func(t *testing.T, b *electionFixture) {
+		given := granted(t, b.client, 30)
+		b.faults.Refuse(fault.Revoke, 2, codes.PermissionDenied, "etcdserver: permission denied")
+		terms := 0
+		require.NoError(t, concurrency.RunLeader(t.Context(), b.client, b.name, "v", func(ctx context.Context, e *concurrency.Election) error {
+			require.Equal(t, given, e.Session().Lease())
+			if terms++; terms == 2 {
+				return nil
+			}
+			return e.Resign(ctx)
+		}, concurrency.WithLease(given)))
 	})
 }
 
