@@ -7,6 +7,9 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
 )
 
 var (
@@ -48,8 +51,10 @@ const (
 
 type acquisition struct {
 	group
-	phase phase
-	since time.Time // start of the hold, or else of the call
+	phase   phase
+	lease   clientv3.LeaseID
+	stopped bool      // the program has ended its session
+	since   time.Time // start of the hold, or else of the call
 }
 
 func newActivity() *activity {
@@ -66,10 +71,10 @@ func (a *activity) show(g group, idle bool) (first bool) {
 }
 
 // enter starts the clock of a call or a hold.
-func (a *activity) enter(id uint64, g group, p phase) {
+func (a *activity) enter(e concurrency.LineEvent, g group, p phase) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.acquisitions[id] = acquisition{g, p, time.Now()}
+	a.acquisitions[e.ID] = acquisition{group: g, phase: p, lease: e.Lease, since: time.Now()}
 }
 
 // advance moves an acquisition to another phase, and leaves its clock running.
@@ -82,16 +87,45 @@ func (a *activity) advance(id uint64, p phase) {
 	}
 }
 
-// leave forgets an acquisition that has ended with err, and returns its last phase.
-func (a *activity) leave(id uint64, err error) phase {
+// onEnded marks the candidates of a session that the program has ended. If it was not closed, they
+// stay until its lease expires, which then looks like a loss.
+func (a *activity) onEnded(e concurrency.SessionEvent) {
+	if errors.Is(e.Err, concurrency.ErrSessionExpired) {
+		return
+	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	acq := a.acquisitions[id]
-	delete(a.acquisitions, id)
+	for id, acq := range a.acquisitions {
+		if acq.election && acq.lease == e.Lease {
+			acq.stopped = true
+			a.acquisitions[id] = acq
+		}
+	}
+}
+
+// leave forgets the acquisition that has ended with the event, and returns its last phase.
+func (a *activity) leave(e concurrency.LineEvent) phase {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	acq := a.acquisitions[e.ID]
+	delete(a.acquisitions, e.ID)
 	if acq.election {
-		a.showIdle[acq.group] = err != nil && !errors.Is(err, context.Canceled) && !errors.Is(err, context.DeadlineExceeded)
+		a.showIdle[acq.group] = acq.failed(e)
 	}
 	return acq.phase
+}
+
+// failed reports whether a candidate that has left with the event has not done so on purpose.
+func (acq acquisition) failed(e concurrency.LineEvent) bool {
+	switch {
+	case e.Err == nil, acq.stopped:
+		return false
+	case errors.Is(e.Err, context.Canceled): // it may have campaigned with the context of its session
+		return errors.Is(context.Cause(e.Ctx), concurrency.ErrSessionExpired)
+	case errors.Is(e.Err, context.DeadlineExceeded): // before etcd has named anybody to wait for
+		return acq.phase == requested
+	}
+	return true
 }
 
 // summary is the current state of a group.

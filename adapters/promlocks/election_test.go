@@ -2,6 +2,7 @@ package promlocks_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -24,6 +25,16 @@ func failWhenStopped(ctx context.Context) error {
 	return fail(ctx)
 }
 
+// cancelAndFail returns work that stops its program because of an error.
+func cancelAndFail(c *candidate) func(context.Context) error {
+	ctx, cancel := context.WithCancel(c.ctx)
+	c.ctx = ctx
+	return func(context.Context) error {
+		cancel()
+		return errors.New("disk full")
+	}
+}
+
 // A candidate takes part in the election "job". Its ctx ends after a minute.
 type candidate struct {
 	*replica
@@ -35,8 +46,8 @@ func (c candidate) run(work func(context.Context) error) error {
 	return concurrency.RunLeader(c.ctx, c.client, "job", "", work, concurrency.WithTTL(10), concurrency.WithTrace(c.trace))
 }
 
-func (c candidate) session() *concurrency.Session {
-	s, err := concurrency.NewSession(c.client, concurrency.WithTrace(c.trace))
+func (c candidate) session(opts ...concurrency.SessionOption) *concurrency.Session {
+	s, err := concurrency.NewSession(c.client, append(opts, concurrency.WithTrace(c.trace))...)
 	require.NoError(c.t, err)
 	c.t.Cleanup(func() { _ = s.Close() })
 	return s
@@ -87,6 +98,45 @@ func TestTrace_CandidateThatHasLeft(t *testing.T) {
 			s := c.session()
 			return c.standBy(concurrency.NewElection(s, "job"), s.Close)
 		}, false},
+		"standby orphans its session": {func(c candidate) error {
+			s := c.session(concurrency.WithTTL(10))
+			return c.standBy(concurrency.NewElection(s, "job"), func() error { s.Orphan(); return nil })
+		}, false},
+		"standby cancels its session": {func(c candidate) error {
+			ctx, cancel := context.WithCancel(c.ctx)
+			s := c.session(concurrency.WithTTL(10), concurrency.WithContext(ctx))
+			return c.standBy(concurrency.NewElection(s, "job"), func() error { cancel(); return nil })
+		}, false},
+		"leader cancels its session with a cause": {func(c candidate) error {
+			ctx, cancel := context.WithCancelCause(c.ctx)
+			s := c.session(concurrency.WithContext(ctx))
+			require.NoError(c.t, concurrency.NewElection(s, "job").Campaign(c.ctx, ""))
+			cancel(errors.New("terminated"))
+			return ctx.Err()
+		}, false},
+		"standby times out": {func(c candidate) error {
+			return c.standBy(c.election(), func() error { <-c.ctx.Done(); return nil })
+		}, false},
+		"Campaign times out in an outage": {func(c candidate) error {
+			e := c.election()
+			c.network.Stall(time.Minute)
+			ctx, cancel := context.WithTimeout(c.ctx, 5*time.Second)
+			defer cancel()
+			return e.Campaign(ctx, "")
+		}, true},
+		"standby loses the session whose context it uses": {func(c candidate) error {
+			s := c.session(concurrency.WithTTL(10))
+			c.ctx = s.Ctx()
+			return c.standBy(concurrency.NewElection(s, "job"), func() error { c.network.Stall(time.Minute); return nil })
+		}, true},
+		"RunLeader cancels and fails": {func(c candidate) error {
+			work := cancelAndFail(&c)
+			return c.run(work)
+		}, true},
+		"Lead cancels and fails": {func(c candidate) error {
+			work := cancelAndFail(&c)
+			return c.election().Lead(c.ctx, "", work)
+		}, true},
 		"standby loses its session": {func(c candidate) error {
 			s := c.session()
 			return c.standBy(concurrency.NewElection(s, "job"), func() error {
@@ -102,9 +152,13 @@ func TestTrace_CandidateThatHasLeft(t *testing.T) {
 				r := newReplica(t, etcd)
 				require.Error(t, tc.leave(candidate{r, t, ctx}))
 				time.Sleep(3 * time.Minute)
-				leading, exported := scrape(t, r.registry)[`election_leading{name="job"}`]
+				values := scrape(t, r.registry)
+				leading, exported := values[`election_leading{name="job"}`]
 				require.Equal(t, tc.failed, exported)
 				require.Zero(t, leading)
+				if !tc.failed {
+					require.Positive(t, values["lock_session_left_seconds"])
+				}
 			})
 		})
 	}

@@ -63,6 +63,16 @@ func (m *sessionMetrics) onEnded(e concurrency.SessionEvent) {
 	}
 }
 
+// onFinished ends the outage of a RunLeader that was stopped, which needs no session any more. Only
+// its event has no lease.
+func (m *sessionMetrics) onFinished(e concurrency.LineEvent) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if e.Election && e.Lease == clientv3.NoLease && e.Err == nil {
+		m.down = false
+	}
+}
+
 func (m *sessionMetrics) onLeftBehind(e concurrency.LineEvent) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
