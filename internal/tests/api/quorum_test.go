@@ -61,3 +61,23 @@ func TestRequireLeader_EndsNothingButObserve(t *testing.T) {
 		})
 	}
 }
+
+func TestRequireLeader_ObserveThatStartsWithoutAQuorum(t *testing.T) {
+	t.Parallel()
+	for _, gap := range []time.Duration{2 * time.Second, 4 * time.Second} {
+		t.Run(gap.String(), func(t *testing.T) {
+			eachObserver(t, func(t *testing.T, o *observation) {
+				o.wins(t, o.election, "v")
+				o.network.Set("refused-NoLeader", 1)
+				o.start(clientv3.WithRequireLeader(t.Context()))
+				time.Sleep(gap)
+				o.network.Calm()
+				if o.channel && gap > 3*time.Second {
+					o.ends(nil)
+				} else {
+					o.reports("v")
+				}
+			})
+		})
+	}
+}
