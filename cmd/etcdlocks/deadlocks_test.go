@@ -81,6 +81,9 @@ func TestDeadlocks(t *testing.T) {
 		{"goroutines queue for one lock", []string{"c1 c2 c1"}, nil},
 		{"MultiMutexes queue", []string{"m11 m22 m13", "m11 m22 m13"}, nil},
 		{"MultiMutexes overlap", []string{"m11", "m11 m22", "m22 m13", "m13"}, nil},
+		{"nested MultiMutexes", []string{"m11 m24", "m11 m24", "m22 m13", "m22 m13"}, []string{"1 c 2 a"}},
+		{"MultiMutexes of busy sessions", []string{"m11 m24", "m11 m24", "m22 m13 m15", "m22 m13 m15"}, nil},
+		{"a MultiMutex that waits is older than the holder", []string{"m13 m24", "m13 m24", "m21 m12", "m21 m12"}, nil},
 		{"a MultiMutex behind a Mutex of its session", []string{"x1 m12", "m12"}, []string{"1 a"}},
 		{"a MultiMutex between two Mutexes", []string{"x1 m22", "m22 - x1"}, []string{"1 b 2 a"}},
 	} {

@@ -21,6 +21,7 @@ type call struct {
 	// ownKey is set for an exclusive key that belongs to the call, and not to the whole session.
 	ownKey   bool
 	blockers []blocker
+	alone    bool // no other call of its session waits
 }
 
 // callID is the same for all keys of a call. It needs the revision, because keys are used again.
@@ -68,6 +69,15 @@ func newGraph(queues []concurrency.Line) (g graph) {
 			}
 		}
 	}
+	waiters := map[clientv3.LeaseID]int{}
+	for _, c := range g {
+		if !c.holds() {
+			waiters[c.lease]++
+		}
+	}
+	for _, c := range g {
+		c.alone = !c.holds() && waiters[c.lease] == 1
+	}
 	return g
 }
 
@@ -83,13 +93,20 @@ func (c *call) holds() bool { return len(c.blockers) == 0 }
 
 func (c *call) standing() standing { return standing{c.callID, c.holds()} }
 
-// queuesWith reports whether two calls of a session are taken for those of independent goroutines, which
-// etcd can't tell. That is how programs use keys of their own: to ask for the same lock, or for all
-// their locks at once.
+// queuesWith reports whether the holder c and a waiter of its session are taken for independent
+// goroutines, which etcd can't tell. That is how programs use keys of their own: to ask for the same
+// lock, or for all their locks at once.
 func (c *call) queuesWith(other *call) bool {
 	if !c.ownKey || !other.ownKey {
 		return false
 	}
 	shared := func(name string) bool { return other.locks[name] }
-	return len(c.locks) > 1 && len(other.locks) > 1 || slices.ContainsFunc(slices.Collect(maps.Keys(c.locks)), shared)
+	return len(c.locks) > 1 && len(other.locks) > 1 && !other.looksNestedIn(c) ||
+		slices.ContainsFunc(slices.Collect(maps.Keys(c.locks)), shared)
+}
+
+// looksNestedIn reports whether the waiter c shows no sign of busy goroutines: it has asked after the
+// holder, is the only waiter of its session, and is next in its queues.
+func (c *call) looksNestedIn(holder *call) bool {
+	return c.alone && c.rev > holder.rev && !slices.ContainsFunc(c.blockers, func(b blocker) bool { return !b.call.holds() })
 }

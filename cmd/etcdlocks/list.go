@@ -13,6 +13,7 @@ import (
 type directory struct {
 	Prefix string    `json:"prefix"`
 	Locks  []summary `json:"locks"`
+	Note   string    `json:"note,omitempty"`
 }
 
 // summary is a lock in a list. It omits the time left on leases, which costs a request for each.
@@ -42,11 +43,11 @@ func (c command) list(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d := directory{prefix, summarize(queues, c.permits)}
+	d := directory{Prefix: prefix, Locks: summarize(queues, c.permits)}
 	if len(queues) == 0 {
 		text := fmt.Sprintf("No lock whose name begins with %q is in use.\n", prefix)
-		if hint := wildcardHint(prefix); hint != "" {
-			text += hint + "\n"
+		if d.Note = wildcardHint(prefix); d.Note != "" {
+			text += d.Note + "\n"
 		}
 		return emit(c, d, text)
 	}

@@ -40,6 +40,9 @@ func TestSuggest_ArgumentsThatAreNoNames(t *testing.T) {
 		"locks/*":          "use -prefix locks/",
 		"locks/.*":         "use -prefix locks/",
 		"locks/[ab]":       "use -prefix locks/",
+		"locks/{x,y}":      "use -prefix locks/",
+		"locks/%":          "use -prefix locks/",
+		"holders":          "no subcommands",
 		"*":                `use -prefix ""`,
 		"list":             "no subcommands",
 		"lsit":             "no subcommands",
@@ -51,5 +54,6 @@ func TestSuggest_ArgumentsThatAreNoNames(t *testing.T) {
 		require.Contains(t, lines[1], want)
 	}
 	require.Contains(t, mustRun(t, "-prefix", "locks/*"), "use -prefix locks/\n")
-	require.NotContains(t, mustRun(t, "-json", "watch", "report", "job"), "note")
+	require.Contains(t, mustRun(t, "-json", "-prefix", "locks/*"), `use -prefix locks/"`)
+	require.NotContains(t, mustRun(t, "-json", "watch", "report", "job", "a%2Fb", "{tenant}/a"), "note")
 }
