@@ -20,7 +20,7 @@ func withRefusedPassword(t *testing.T, test func(t *testing.T, caller *Caller)) 
 	synctest.Test(t, func(t *testing.T) {
 		caller := newCaller(time.Minute)
 		require.False(t, caller.Client.LoginRefused())
-		require.Error(t, caller.Client.Guard(t.Context(), func() error { return rpctypes.ErrAuthFailed }))
+		require.Error(t, caller.Client.UnlessRefused(t.Context(), func() error { return rpctypes.ErrAuthFailed }))
 		require.True(t, caller.Client.LoginRefused())
 		test(t, caller)
 	})
@@ -38,7 +38,7 @@ func together(t *testing.T, caller *Caller, want error, send func(context.Contex
 	calls.Wait()
 }
 
-func TestGuard_CallsShareARefusal(t *testing.T) {
+func TestUnlessRefused_CallsShareARefusal(t *testing.T) {
 	withRefusedPassword(t, func(t *testing.T, caller *Caller) {
 		var logins atomic.Int64
 		refuse := func(ctx context.Context) error {
@@ -60,7 +60,7 @@ func TestGuard_CallsShareARefusal(t *testing.T) {
 	})
 }
 
-func TestGuard_NoCallFailsOnceThePasswordWorks(t *testing.T) {
+func TestUnlessRefused_NoCallFailsOnceThePasswordWorks(t *testing.T) {
 	for _, response := range []error{nil, rpctypes.ErrPermissionDenied} {
 		withRefusedPassword(t, func(t *testing.T, caller *Caller) {
 			time.Sleep(MaxPause)
@@ -75,10 +75,10 @@ func TestGuard_NoCallFailsOnceThePasswordWorks(t *testing.T) {
 	}
 }
 
-func TestGuard_AnAttemptWithoutAResponseBlocksNoOther(t *testing.T) {
+func TestUnlessRefused_AnAttemptWithoutAResponseBlocksNoOther(t *testing.T) {
 	withRefusedPassword(t, func(t *testing.T, caller *Caller) {
 		time.Sleep(MaxPause)
-		go caller.Client.Guard(t.Context(), func() error {
+		go caller.Client.UnlessRefused(t.Context(), func() error {
 			<-t.Context().Done()
 			return t.Context().Err()
 		})
@@ -86,15 +86,15 @@ func TestGuard_AnAttemptWithoutAResponseBlocksNoOther(t *testing.T) {
 		time.Sleep(loginTime)
 		ctx, cancel := context.WithTimeout(t.Context(), loginTime)
 		defer cancel()
-		require.Equal(t, context.DeadlineExceeded, caller.Client.Guard(ctx, func() error { return nil }))
-		require.NoError(t, caller.Client.Guard(t.Context(), func() error { return nil }))
+		require.Equal(t, context.DeadlineExceeded, caller.Client.UnlessRefused(ctx, func() error { return nil }))
+		require.NoError(t, caller.Client.UnlessRefused(t.Context(), func() error { return nil }))
 		require.Equal(t, MaxPause, time.Since(began))
 	})
 }
 
-func TestGuard_AnotherPasswordIsTriedAtOnce(t *testing.T) {
+func TestUnlessRefused_AnotherPasswordIsTriedAtOnce(t *testing.T) {
 	withRefusedPassword(t, func(t *testing.T, caller *Caller) {
 		caller.Client.etcd.Password = "another"
-		require.NoError(t, caller.Client.Guard(t.Context(), func() error { return nil }))
+		require.NoError(t, caller.Client.UnlessRefused(t.Context(), func() error { return nil }))
 	})
 }

@@ -11,9 +11,9 @@ import (
 // waits for about 400 ms.
 const grace = 100 * time.Millisecond
 
-// WithGrace returns a context that is canceled shortly after ctx. It lets a background read finish
+// Linger returns a context that is canceled shortly after ctx. It lets a background read finish
 // that nobody needs any more, because etcd's client logs a warning for each canceled request.
-func WithGrace(ctx context.Context) (context.Context, context.CancelFunc) {
+func Linger(ctx context.Context) (context.Context, context.CancelFunc) {
 	if ctx.Err() != nil {
 		return ctx, func() {}
 	}

@@ -82,7 +82,7 @@ func (st *stream) probe(limit time.Duration) bool {
 // readRevision returns the revision of the store, or 0 if there is no response within the limit or
 // the user may not read the key.
 func (st *stream) readRevision(limit time.Duration) int64 {
-	ctx, stop := WithGrace(st.ctx)
+	ctx, stop := Linger(st.ctx)
 	defer stop()
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
