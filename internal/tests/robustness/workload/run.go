@@ -27,6 +27,7 @@ const (
 	alarms    = "alarm/"    // for transactions that wait until the value changes
 
 	locks    = queues + "lock-" // that all nodes use
+	free     = queues + "free-" // locks that only one node uses
 	barriers = queues + "barrier-"
 )
 

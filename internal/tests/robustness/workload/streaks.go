@@ -54,7 +54,7 @@ func (w *worker) takeFreeLocks(ctx context.Context, ready func() bool, take func
 			wanted <- w.anyLock()
 		}
 		for ; len(wanted) < n; next++ {
-			wanted <- fmt.Sprintf("%sown-%s%d", queues, w.valuePrefix(), next%names)
+			wanted <- fmt.Sprintf("%s%s%d", free, w.valuePrefix(), next%names)
 		}
 		due, w.failed = w.Now()+time.Duration(n)*time.Second/time.Duration(w.Plan.Streak), false
 		w.concurrently(n, func(caller *worker) {
