@@ -3,6 +3,7 @@ package workload
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 )
 
@@ -34,18 +35,20 @@ func (w *worker) streaks(ctx context.Context) {
 // takeFreeLocks takes locks that nobody else wants, several at a time, until the faults are over. Now and then one is a
 // lock of all nodes, so that a short join meets a queue that is not empty.
 //
-// Faults may end streaks faster than a steady pace builds them. So each begins with all its locks at once.
+// Faults may end streaks faster than a steady pace builds them. So each is begun without pauses.
 func (w *worker) takeFreeLocks(ctx context.Context, ready func() bool, take func(caller *worker, name string)) {
-	const names = longStreak + 16 // they recur, and so do their keys
-	var going bool                // the streak
-	for next, due := 0, w.Now(); Pause(ctx, due-w.Now()) && !closed(w.calm); {
+	const names, hurried = longStreak / 2, 32 // the names recur, and so do their keys
+	for next, streak, due := 0, 0, w.Now(); Pause(ctx, due-w.Now()) && !closed(w.calm); {
 		before := w.session
 		if !ready() {
 			due = w.Now() + between(w.rnd, 0, w.Plan.ShortestTTL())
 			continue
 		}
-		n := names
-		if going = going && w.session == before; going {
+		if w.session != before {
+			streak = 0
+		}
+		n, going := hurried, streak > longStreak
+		if going {
 			n = 1 + w.rnd.IntN(w.Plan.Burst)
 		}
 		wanted := make(chan string, n)
@@ -58,12 +61,20 @@ func (w *worker) takeFreeLocks(ctx context.Context, ready func() bool, take func
 		}
 		due, w.failed = w.Now()+time.Duration(n)*time.Second/time.Duration(w.Plan.Streak), false
 		w.concurrently(n, func(caller *worker) {
-			caller.habit = &habit{hold: between(caller.rnd, 0, brief/10), limit: w.Plan.ShortestTTL()}
-			take(caller, <-wanted)
+			caller.habit = &habit{hold: between(caller.rnd, 0, brief/10), limit: 2 * w.Plan.ShortestTTL()}
+			name := <-wanted
+			if !strings.HasPrefix(name, free) {
+				caller.habit.limit /= 8
+			}
+			take(caller, name)
 		})
-		if !going && !w.failed {
+		switch streak += n; {
+		case contested:
+			streak = 0
+		case w.failed: // which need not end it
+			streak /= 2
+		case !going:
 			due = w.Now()
 		}
-		going = !w.failed && !contested
 	}
 }
