@@ -104,3 +104,25 @@ func TestCredentials_PlaceIsLostDuringTheProof(t *testing.T) {
 		require.Greater(t, token, rival.Token())
 	})
 }
+
+// A gateway finds one user's requests too many, for good.
+func TestCredentials_OfACallThatHasGoneAreNotUsed(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		p.setGateway(func(ctx context.Context, _ *pb.TxnRequest) error {
+			if md, _ := metadata.FromOutgoingContext(ctx); md["user"] != nil {
+				return rpctypes.ErrGRPCRequestTooManyRequests
+			}
+			return nil
+		})
+		held := mustAcquire(t, p.Locks, "lock")
+		do := func(ctx context.Context) error { return p.Do(ctx, "lock", noWork) }
+		ctx, giveUp := context.WithCancel(metadata.AppendToOutgoingContext(t.Context(), "user", "greedy"))
+		greedy, next := startBlocked(t, ctx, do), startBlocked(t, t.Context(), do)
+		require.NoError(t, held.Release(t.Context()))
+		s.Sleep(time.Second)
+		giveUp()
+		require.ErrorIs(t, greedy.Wait(t), context.Canceled)
+		require.NoError(t, within(t, 2*time.Second, func() error { return next.Wait(t) }))
+	})
+}
