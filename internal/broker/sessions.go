@@ -61,23 +61,23 @@ func (all *sessions) use(ctx context.Context) (*session, error) {
 	return s, nil
 }
 
-// useFurther uses the first further session that has room. If none has, it has another one opened, and
-// uses the one with the least load, provided that is less than the given one.
-func (all *sessions) useFurther(least int64) *session {
+// useFurther uses the first further session that has room. If none has, it uses the one with the least
+// load, provided that is less than the first session's. It has as many opened as the load needs.
+func (all *sessions) useFurther(first int64) *session {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	var best *keeper
-	opening := false
+	least, total := first, first
 	for _, k := range all.further {
 		load, open := k.load()
-		if opening = opening || !open; open && load < least {
+		if total += load; open && load < least {
 			best, least = k, load
 		}
 		if least < maxLoad {
 			break
 		}
 	}
-	if least >= maxLoad && !opening && len(all.further) < maxFurther && all.ctx.Err() == nil {
+	if n := len(all.further); total >= maxLoad*int64(1+n) && n < maxFurther && all.ctx.Err() == nil {
 		k := newKeeper(all)
 		all.further = append(all.further, k)
 		k.start()
