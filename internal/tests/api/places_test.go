@@ -93,6 +93,18 @@ func TestPlaces_OutliveTheirCalls(t *testing.T) {
 	}, r.option())
 }
 
+// Metrics tell a wait that has timed out from a try by its Waiting event.
+func TestPlaces_LateResponseCountsAsAWait(t *testing.T) {
+	r := &record{}
+	runService(t, func(t *testing.T, s *service) {
+		held := mustAcquire(t, s.process("other").Locks, "lock")
+		s.current()
+		s.network.Stall(1500 * time.Millisecond)
+		requireNotAcquired(t, s.Do(t.Context(), "lock", noWork, concurrency.MaxWait(time.Second)), concurrency.ErrLocked)
+		require.Equal(t, held.Key(), r.one(t, "Waiting").line.Ahead)
+	}, r.option())
+}
+
 func TestPlaces_GoWithTheLastCall(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		mustAcquire(t, s.process("other").Locks, "lock", concurrency.Shared())
