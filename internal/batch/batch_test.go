@@ -30,7 +30,10 @@ type fixture struct {
 
 	recording sync.Mutex
 	requests  [][]string // the keys that each has put or deleted
+	caller    string     // in the context of the last one
 }
+
+type caller struct{}
 
 func runBusy(t *testing.T, test func(t *testing.T, f *fixture)) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
@@ -59,6 +62,7 @@ func (f *fixture) intercept(
 		}
 		f.recording.Lock()
 		f.requests = append(f.requests, keys)
+		f.caller, _ = ctx.Value(caller{}).(string)
 		f.recording.Unlock()
 		select {
 		case <-time.After(time.Second):
@@ -113,8 +117,8 @@ func TestBatcher_Delay(t *testing.T) {
 func TestBatcher_LoneCall(t *testing.T) {
 	runBusy(t, func(t *testing.T, f *fixture) {
 		f.calls.Store(0)
-		f.succeed(t, "a/", "b/")
-		require.Equal(t, [][]string{{"a/"}, {"b/"}}, f.requests)
+		require.NoError(t, f.Do(context.WithValue(t.Context(), caller{}, "lone"), f.put("a/")).Err)
+		require.Equal(t, "lone", f.caller)
 	})
 }
 

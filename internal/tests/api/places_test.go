@@ -160,6 +160,29 @@ func TestPlaces_CallsAreServedInOrder(t *testing.T) {
 	})
 }
 
+// The place at the head has passed to the third call, but the second is older.
+func TestPlaces_GoToTheOldestCall(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		permits, other := concurrency.Permits(2), s.process("other")
+		held := mustAcquire(t, other.Locks, "lock", permits)
+		mustAcquire(t, other.Locks, "lock", permits)
+		hold := func(ctx context.Context) error {
+			held, err := s.Acquire(ctx, "lock", permits)
+			if err == nil {
+				t.Cleanup(func() { _ = held.Release(context.Background()) })
+			}
+			return err
+		}
+		ctx, giveUp := context.WithCancel(t.Context())
+		first, second, third := startBlocked(t, ctx, hold), startBlocked(t, t.Context(), hold), startBlocked(t, t.Context(), hold)
+		giveUp()
+		require.ErrorIs(t, first.Wait(t), context.Canceled)
+		require.NoError(t, held.Release(t.Context()))
+		etcdtest.RequireBlocked(t, third)
+		require.NoError(t, second.Wait(t))
+	})
+}
+
 func TestPlaces_HandOverTakesOneRequest(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		p := s.process("process")
