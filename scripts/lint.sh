@@ -22,8 +22,8 @@ for module; do
 	go mod tidy -C "$module" -diff
 done
 
-# Only virtual time may be slept through. No linter can tell which clock a file uses.
-for file in $(grep -rl --exclude-dir=.build --include='*_test.go' --exclude='example*' 'time\.Sleep' .); do
+# Only virtual time may be slept through, except in benchmarks. No linter can tell which clock a file uses.
+for file in $(grep -rl --exclude-dir=.build --exclude-dir=bench --include='*_test.go' --exclude='example*' 'time\.Sleep' .); do
 	grep -qE 'synctest|concurrencytest|[vV]irtual|[bB]ubble|eachLock|^package compat' "$file" ||
 		{ echo "$file: time.Sleep in real time; wait for a state"; false; }
 done

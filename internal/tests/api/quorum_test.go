@@ -49,7 +49,7 @@ func TestRequireLeader_EndsNothingButObserve(t *testing.T) {
 				o.reports("before")
 				o.network.Set(c.fault, 1)
 				o.network.Cut()
-				time.Sleep(5 * time.Second)
+				time.Sleep(5 * time.Second) // of virtual time
 				o.network.Calm()
 				require.NoError(t, o.election.Proclaim(t.Context(), "after"))
 				if o.channel && c.ends {

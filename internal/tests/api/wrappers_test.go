@@ -3,6 +3,7 @@ package api_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -85,7 +86,9 @@ func TestWrappers_HealthyLocksLeaveNoErrorSpans(t *testing.T) {
 			etcdtest.Eventually(t, func() bool { return streams() > 0 }, "the lock is watched")
 			return nil
 		}))
-		time.Sleep(200 * time.Millisecond) // a stream that is not kept ends meanwhile
+		require.Never(t, func() bool {
+			return slices.ContainsFunc(spans.Ended(), func(s trace.ReadOnlySpan) bool { return strings.HasSuffix(s.Name(), "/Watch") })
+		}, 200*time.Millisecond, 10*time.Millisecond, "the idle stream has ended")
 	}
 	require.Equal(t, 1, streams())
 	for _, span := range spans.Ended() {
