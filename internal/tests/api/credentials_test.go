@@ -126,3 +126,30 @@ func TestCredentials_OfACallThatHasGoneAreNotUsed(t *testing.T) {
 		require.NoError(t, within(t, 2*time.Second, func() error { return next.Wait(t) }))
 	})
 }
+
+// The call gets its place while it proves its permission on arrival, and nothing watches the key meanwhile.
+func TestCredentials_PlaceIsLostDuringAnEarlyProof(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		held := mustAcquire(t, p.Locks, "lock")
+		require.ErrorIs(t, p.try(t), concurrency.ErrLocked)
+		proven := make(chan struct{})
+		p.setGateway(func(context.Context, *pb.TxnRequest) error {
+			p.setGateway(nil)
+			<-proven
+			return nil
+		})
+		call := startBlocked(t, metadata.AppendToOutgoingContext(t.Context(), "request", "7"), func(ctx context.Context) error {
+			return p.Do(ctx, "lock", noWork)
+		})
+		require.NoError(t, held.Release(t.Context()))
+		etcdtest.Settle()
+		_, err := s.outside.Delete(t.Context(), string(etcdtest.WaitKeys(t, s.outside, "lock/", 1)[0].Key))
+		require.NoError(t, err)
+		rival := mustAcquire(t, s.Locks, "lock")
+		close(proven)
+		etcdtest.RequireBlocked(t, call)
+		require.NoError(t, rival.Release(t.Context()))
+		require.NoError(t, call.Wait(t))
+	})
+}
