@@ -59,7 +59,8 @@ func (w *worker) takeFreeLocks(ctx context.Context, ready func() bool, take func
 		for ; len(wanted) < n; next++ {
 			wanted <- fmt.Sprintf("%s%s%d", free, w.valuePrefix(), next%names)
 		}
-		due, w.failed = w.Now()+time.Duration(n)*time.Second/time.Duration(w.Plan.Streak), false
+		due = w.Now() + time.Duration(n)*time.Second/time.Duration(w.Plan.Streak)
+		w.failed.Store(false)
 		w.concurrently(n, func(caller *worker) {
 			caller.habit = &habit{hold: between(caller.rnd, 0, brief/10), limit: 2 * w.Plan.ShortestTTL()}
 			name := <-wanted
@@ -71,7 +72,7 @@ func (w *worker) takeFreeLocks(ctx context.Context, ready func() bool, take func
 		switch streak += n; {
 		case contested:
 			streak = 0
-		case w.failed: // which need not end it
+		case w.failed.Load(): // which need not end it
 			streak /= 2
 		case !going:
 			due = w.Now()

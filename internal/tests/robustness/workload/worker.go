@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -23,9 +24,9 @@ type worker struct {
 	index   int // among the workers of the node
 	session *session
 	service *service
-	habit   *habit // nil: none
-	number  int    // of values that it has written
-	failed  bool   // a call of the current piece of work has failed
+	habit   *habit      // nil: none
+	number  int         // of values that it has written
+	failed  atomic.Bool // a call of the current piece of work has failed
 }
 
 // work does random work until resting is closed or ctx ends.
@@ -36,12 +37,12 @@ func (w *worker) work(ctx context.Context) {
 			Pause(ctx, between(w.rnd, 0, 5*time.Second))
 			continue
 		}
-		w.failed = false
+		w.failed.Store(false)
 		k.do(w, ctx)
 		switch n := w.rnd.IntN(20); {
 		case n == 0:
 			w.closeSession()
-		case n == 1 || w.failed && n < 5:
+		case n == 1 || w.failed.Load() && n < 5:
 			Pause(ctx, w.untilLeftoversShow())
 		}
 	}
@@ -112,7 +113,7 @@ func (w *worker) call(ctx context.Context, c call, f func(context.Context) error
 	record.Return = w.Now()
 	record.Ended = ended()
 	if err != nil {
-		w.failed = true
+		w.failed.Store(true)
 		record.Error, record.Given = err.Error(), injected(err)
 	}
 	w.rec.Add(history.Record{Call: &record})
