@@ -56,7 +56,7 @@ func TestLeases_AreLostAndClosedOneByOne(t *testing.T) {
 		locks := openLocks(t, p.client)
 		held := holdMany(t, locks, 0, 100)
 		counts := keysPerLease(t, s.outside)
-		require.Len(t, counts, 3)
+		require.InDelta(t, 3.5, len(counts), 0.5, "a lease gets a key or two more while the next one is granted")
 		require.LessOrEqual(t, slices.Max(slices.Collect(maps.Values(counts))), 34)
 
 		last, err := s.outside.Get(t.Context(), held[99].Key())

@@ -268,6 +268,7 @@ func observeSlowly(e *env) error {
 	for i := range n {
 		e.must(el.Proclaim(e.Context(), strconv.Itoa(i+1)))
 	}
+	etcdtest.Settle() // or the reader would keep up with events that are still coming
 	read := 0
 	for last := ""; last != strconv.Itoa(n); read++ {
 		if last = next(ch, ample); last == "(nothing)" || last == "(closed)" {
