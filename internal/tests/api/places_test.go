@@ -280,21 +280,29 @@ func TestPlaces_PanicOfTheClientReachesTheCall(t *testing.T) {
 	})
 }
 
-func TestPlaces_PanicInAHandOverLeavesNoKey(t *testing.T) {
+// The hand-over is applied after the next call has gone. Then the client panics, or a proxy sends it again.
+func TestPlaces_HandOverToNobodyLeavesNoKey(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		p := s.process("process")
-		held := mustAcquire(t, p.Locks, "lock")
-		ctx, giveUp := context.WithCancel(t.Context())
-		next := startBlocked(t, ctx, func(ctx context.Context) error { return p.Do(ctx, "lock", noWork) })
-		p.setGateway(func(_ context.Context, txn *pb.TxnRequest) error {
-			p.setGateway(nil)
-			giveUp()
-			require.ErrorIs(t, next.Wait(t), context.Canceled)
-			s.repeat([]*pb.TxnRequest{txn})
-			panic("interceptor")
-		})
-		require.Panics(t, func() { _ = held.Release(t.Context()) })
-		s.Sleep(time.Second)
-		require.Empty(t, etcdtest.Keys(t, s.outside, "lock/"))
+		for _, then := range []func(){func() { panic("interceptor") }, func() {}} {
+			held := mustAcquire(t, p.Locks, "lock")
+			ctx, giveUp := context.WithCancel(t.Context())
+			next := startBlocked(t, ctx, func(ctx context.Context) error { return p.Do(ctx, "lock", noWork) })
+			p.setGateway(func(_ context.Context, txn *pb.TxnRequest) error {
+				p.setGateway(nil)
+				giveUp()
+				require.ErrorIs(t, next.Wait(t), context.Canceled)
+				s.repeat([]*pb.TxnRequest{txn})
+				then()
+				return nil
+			})
+			func() {
+				defer func() { _ = recover() }()
+				_ = held.Release(t.Context())
+			}()
+			s.Sleep(time.Second)
+			require.Empty(t, etcdtest.Keys(t, s.outside, "lock/"))
+			s.Sleep(time.Minute) // until the sweep rarely looks for the key
+		}
 	})
 }
