@@ -4,6 +4,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 lint=$(scripts/golangci-lint.sh) tags=check,peers,promtool
+# A shared cache would replay findings with the paths of another checkout, where //nolint can't be read.
+export GOLANGCI_LINT_CACHE=$PWD/.build/lint-cache
 status=0
 trap 'status=1' ERR
 set +e # report all findings in one run
