@@ -2,6 +2,7 @@ package batch
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strconv"
 	"sync"
@@ -41,7 +42,7 @@ func runBusy(t *testing.T, test func(t *testing.T, f *fixture)) {
 		f.client, _ = b.Client("client", grpc.WithChainUnaryInterceptor(f.intercept))
 		f.lease = f.open(b.T())
 		f.calls.Store(maxUndelayed)
-		f.inFlight, f.latency = minInFlight, latency{recent: time.Second, base: time.Millisecond}
+		f.inFlight = 1
 		test(b.T(), f)
 	})
 }
@@ -110,6 +111,21 @@ func TestBatcher_Delay(t *testing.T) {
 		f.calls.Store(0)
 		began = time.Now()
 		f.succeed(t, "alone/")
+		require.Equal(t, time.Second, time.Since(began).Truncate(maxDelay))
+	})
+}
+
+func TestBatcher_FullBatchDoesNotWait(t *testing.T) {
+	runBusy(t, func(t *testing.T, f *fixture) {
+		const size = 20
+		f.calls.Store((parts - 1) * size)
+		var prefixes []string
+		for i := range size {
+			prefixes = append(prefixes, fmt.Sprint(i, "/"))
+		}
+		began := time.Now()
+		f.succeed(t, prefixes...)
+		require.Equal(t, [][]string{prefixes}, f.requests)
 		require.Equal(t, time.Second, time.Since(began).Truncate(maxDelay))
 	})
 }
