@@ -174,6 +174,22 @@ func TestKeys_StraysOfOtherKindsAreNoRivals(t *testing.T) {
 	})
 }
 
+func TestKeys_StraysGoTogether(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		const strays, trip = 12, 100 * time.Millisecond
+		p := s.process("process")
+		useTogether(t, strays, func(name string) holder { return viaSession(permitOf(strays))(t, p, name) })
+		txns, _ := p.sent()
+		s.repeat(slices.DeleteFunc(txns, func(txn *pb.TxnRequest) bool { return keysPut(txn) == nil }))
+		require.Len(t, etcdtest.Keys(t, s.outside, "lock/"), strays)
+		p.setGateway(func(context.Context, *pb.TxnRequest) error {
+			time.Sleep(trip)
+			return nil
+		})
+		require.NoError(t, within(t, strays/2*trip, func() error { return viaLocks()(t, p, "lock").take(t.Context()) }))
+	})
+}
+
 func TestKeys_RestoredTicketIsNotHandedOutAgain(t *testing.T) {
 	eachNumbered(t, func(t *testing.T, s *service, p *process, open func(string) holder) {
 		former := open("lock")
