@@ -42,7 +42,7 @@ func runBusy(t *testing.T, test func(t *testing.T, f *fixture)) {
 		f.client, _ = b.Client("client", grpc.WithChainUnaryInterceptor(f.intercept))
 		f.lease = f.open(b.T())
 		f.calls.Store(maxUndelayed)
-		f.inFlight = 1
+		f.inFlight, f.latency = 1, latency{last: time.Second, base: time.Millisecond}
 		test(b.T(), f)
 	})
 }
@@ -108,6 +108,13 @@ func TestBatcher_Delay(t *testing.T) {
 		began := time.Now()
 		f.succeed(t, "behind/", "others/")
 		require.Equal(t, time.Second+maxDelay, time.Since(began).Truncate(maxDelay))
+
+		f.latency.base = time.Second
+		began = time.Now()
+		f.succeed(t, "distant/", "idle/")
+		require.Equal(t, time.Second, time.Since(began).Truncate(maxDelay))
+
+		f.latency.base = time.Millisecond
 		f.calls.Store(0)
 		began = time.Now()
 		f.succeed(t, "alone/")
