@@ -180,13 +180,19 @@ func TestKeys_StraysGoTogether(t *testing.T) {
 		p := s.process("process")
 		useTogether(t, strays, func(name string) holder { return viaSession(permitOf(strays))(t, p, name) })
 		txns, _ := p.sent()
-		s.repeat(slices.DeleteFunc(txns, func(txn *pb.TxnRequest) bool { return keysPut(txn) == nil }))
-		require.Len(t, etcdtest.Keys(t, s.outside, "lock/"), strays)
+		joins := slices.DeleteFunc(txns, func(txn *pb.TxnRequest) bool { return keysPut(txn) == nil })
 		p.setGateway(func(context.Context, *pb.TxnRequest) error {
 			time.Sleep(trip)
 			return nil
 		})
-		require.NoError(t, within(t, strays/2*trip, func() error { return viaLocks()(t, p, "lock").take(t.Context()) }))
+		h := viaLocks()(t, p, "lock")
+		for _, ask := range []func(context.Context) error{h.take, h.try} {
+			s.repeat(joins)
+			require.Len(t, etcdtest.Keys(t, s.outside, "lock/"), strays)
+			require.NoError(t, within(t, strays/2*trip, func() error { return ask(t.Context()) }))
+			require.NoError(t, h.giveBack(t.Context()))
+			s.Sleep(time.Second)
+		}
 	})
 }
 
