@@ -42,7 +42,7 @@ func runBusy(t *testing.T, test func(t *testing.T, f *fixture)) {
 		f.client, _ = b.Client("client", grpc.WithChainUnaryInterceptor(f.intercept))
 		f.lease = f.open(b.T())
 		f.calls.Store(maxUndelayed)
-		f.inFlight, f.latency = 1, latency{last: time.Second, base: time.Millisecond}
+		f.inFlight, f.latency = 1, latency{recent: time.Second, base: time.Millisecond}
 		test(b.T(), f)
 	})
 }
