@@ -186,10 +186,10 @@ func TestKeys_StraysGoTogether(t *testing.T) {
 			return nil
 		})
 		h := viaLocks()(t, p, "lock")
-		for _, ask := range []func(context.Context) error{h.take, h.try} {
+		for trips, ask := range map[time.Duration]func(context.Context) error{4: h.take, 6: h.try} {
 			s.repeat(joins)
 			require.Len(t, etcdtest.Keys(t, s.outside, "lock/"), strays)
-			require.NoError(t, within(t, strays/2*trip, func() error { return ask(t.Context()) }))
+			require.NoError(t, within(t, trips*trip, func() error { return ask(t.Context()) }))
 			require.NoError(t, h.giveBack(t.Context()))
 			s.Sleep(time.Second)
 		}
