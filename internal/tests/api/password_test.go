@@ -58,11 +58,17 @@ func TestChangedPassword_LoginsDoNotGrowWithLocksOrSessions(t *testing.T) {
 				return err == nil && n >= len(held)
 			}, "the locks are watched")
 
-			began := time.Now()
-			_, err = rootOf(t, cluster).UserChangePassword(t.Context(), "guest", "another")
+			root, began := rootOf(t, cluster), time.Now()
+			if tc.cut {
+				// etcd's Watcher deadlocks if its stream ends just after a watch was refused: addSubstream in
+				// client/v3's watch.go closes that watch without counting it.
+				proxy.StallDown()
+			}
+			_, err = root.UserChangePassword(t.Context(), "guest", "another")
 			require.NoError(t, err)
 			if tc.cut {
 				proxy.Cut()
+				proxy.Resume()
 			}
 			for _, ctx := range held {
 				require.ErrorIs(t, cause(t, ctx), rpctypes.ErrAuthFailed)
