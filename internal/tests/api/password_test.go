@@ -85,9 +85,14 @@ func TestChangedPassword_LoginsDoNotGrowWithLocksOrSessions(t *testing.T) {
 
 // countingLogins returns a client of the user that restrictedClient has created, and the number of its logins.
 func countingLogins(t *testing.T, endpoint string) (*clientv3.Client, *atomic.Int64) {
-	logins := new(atomic.Int64)
 	cfg := etcdtest.ClientConfig(endpoint)
 	cfg.Username, cfg.Password = "guest", "secret"
+	return countingClient(t, cfg)
+}
+
+// countingClient returns a client with the configuration, and the number of its logins.
+func countingClient(t *testing.T, cfg clientv3.Config) (*clientv3.Client, *atomic.Int64) {
+	logins := new(atomic.Int64)
 	cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainUnaryInterceptor(func(
 		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 	) error {
