@@ -30,7 +30,7 @@ type sessions struct {
 	identity string
 	invalid  error // what is wrong with the options
 	spread   bool  // there may be further sessions
-	group    lock.Group
+	group    lock.SessionGroup
 
 	ctx    context.Context // canceled when the Broker is closed
 	cancel context.CancelFunc
@@ -131,7 +131,7 @@ func (all *sessions) close(ctx context.Context) (err error) {
 	keepers := append([]*keeper{all.first}, all.further...)
 	all.mu.Unlock()
 	// A deferred Close often gets the context whose end has begun the shutdown.
-	bound, cancel := contexts.WithGrace(ctx, lock.CleanUpWait)
+	bound, cancel := contexts.WithGrace(ctx, lock.CleanupWait)
 	defer cancel()
 	for _, k := range keepers {
 		select {

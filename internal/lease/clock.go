@@ -62,12 +62,11 @@ func (c *clock) stop() {
 	}
 }
 
-// until returns the deadline.
-func (c *clock) until() time.Time {
+func (c *clock) currentDeadline() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.deadline
 }
 
-// left is the remaining life of the lease itself.
-func (c *clock) left() time.Duration { return time.Until(c.until()) + c.margin }
+// untilExpiry returns how long the lease itself lives at least, which is longer than the session.
+func (c *clock) untilExpiry() time.Duration { return time.Until(c.currentDeadline()) + c.margin }

@@ -16,8 +16,8 @@ import (
 // [Lease.Err]. If the response is that the lease does not exist, the session has ended.
 func Do[R any](ctx context.Context, l *Lease, call func(context.Context) (R, error)) (R, error) {
 	resp, err := retry.Call(ctx, &l.caller, call)
-	if l.state.Conn.OwnerClosed(err) {
-		l.finish(clientClosed)
+	if l.shared.Conn.OwnerClosed(err) {
+		l.end(clientClosed)
 	}
 	switch {
 	case err == nil:
@@ -26,13 +26,13 @@ func Do[R any](ctx context.Context, l *Lease, call func(context.Context) (R, err
 	case l.Err() != nil: // which may have caused err
 		err = l.Err()
 	case errors.Is(err, rpctypes.ErrLeaseNotFound):
-		l.NotFound()
+		l.MarkGone()
 	}
 	return resp, err
 }
 
-// Check returns rpctypes.ErrLeaseNotFound if the session's lease is already lost, as etcd
-// would if we asked it.
+// Check is [Lease.Err] for the start of a call. For a lease that is lost it returns
+// rpctypes.ErrLeaseNotFound, as etcd would if the request were sent.
 func (l *Lease) Check() error {
 	err := l.Err()
 	if err == ErrSessionExpired {
@@ -49,11 +49,11 @@ func (l *Lease) Verify(ctx context.Context) error {
 		return ErrSessionExpired
 	}
 	resp, err := Do(ctx, l, func(ctx context.Context) (*v3.LeaseTimeToLiveResponse, error) {
-		return l.state.Conn.Lease().TimeToLive(ctx, l.id)
+		return l.shared.Conn.Lease().TimeToLive(ctx, l.id)
 	})
 	switch {
 	case err == nil && resp.TTL < 0: // the lease does not exist
-		l.NotFound()
+		l.MarkGone()
 	case ctx.Err() != nil:
 		return ctx.Err()
 	}
@@ -67,7 +67,7 @@ func (l *Lease) Verify(ctx context.Context) error {
 // It does not begin at rev, because the server serves a watch that starts in the past only every 100 ms
 // (server/storage/mvcc/watchable_store.go).
 func (l *Lease) WatchDeletions(prefix string, rev int64) *watch.Watcher {
-	if w := l.kept.Take(prefix, rev); w != nil {
+	if w := l.keptWatch.Take(prefix, rev); w != nil {
 		return w
 	}
 	return l.Watch(l.client.Ctx(), prefix, 0, v3.WithPrefix(), v3.WithFilterPut())
@@ -78,7 +78,7 @@ func (l *Lease) WatchDeletions(prefix string, rev int64) *watch.Watcher {
 // for each call.
 func (l *Lease) KeepWatch(w *watch.Watcher, rev int64) {
 	if w != nil && l.ctx.Err() == nil {
-		l.kept.Keep(w, rev)
+		l.keptWatch.Keep(w, rev)
 	} else {
 		w.Stop()
 	}

@@ -16,7 +16,7 @@ func TestOwnershipContextsLookAtTheGrant(t *testing.T) {
 	l, err := lease.Open(t.Context(), etcdtest.New(t).Client(t), lease.Config{TTL: 60, Ctx: t.Context()})
 	require.NoError(t, err)
 	defer l.Orphan()
-	m := NewMutex(new(NewTable(l, "")), "lock")
+	m := NewMutex(new(NewSession(l, "")), "lock")
 	require.ErrorIs(t, m.Do(t.Context(), func(work context.Context) error {
 		owned := m.Ctx()
 		require.NoError(t, owned.Err())

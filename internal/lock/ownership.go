@@ -31,7 +31,7 @@ func (q queue) follow(g *grant, rev int64) *ownership {
 }
 
 func (o *ownership) check() {
-	o.queue.lease().Expire()
+	o.queue.lease().EndIfExpired()
 	if o.grant.over.Load() {
 		o.ctx.Cancel(o.queue.lossCause())
 	}
@@ -60,7 +60,7 @@ func (o *ownership) watch(rev int64) {
 	o.watched.Store(true)
 	l := o.queue.lease()
 	for _, t := range o.queue.tickets(o.grant.Ticket) {
-		stop := l.PerClient().Watches.OnDelete(l.Client().Ctx(), l.Patience(), t.Key, t.Rev, rev, func(deleted bool) {
+		stop := l.Watches().OnDelete(l.Client().Ctx(), l.FailoverTimeout(), t.Key, t.Rev, rev, func(deleted bool) {
 			l.Go(func(ctx context.Context) { o.notice(ctx, deleted) })
 		})
 		context.AfterFunc(o.ctx, stop)

@@ -83,7 +83,7 @@ func TestBudget_ForgetsASlowResponse(t *testing.T) {
 			}
 			return ctx.Err()
 		})
-		require.LessOrEqual(t, time.Since(began), HedgeAfter(caller.Patience))
+		require.LessOrEqual(t, time.Since(began), HedgeAfter(caller.FailoverTimeout))
 	})
 }
 
@@ -124,7 +124,7 @@ func TestBudget_CallsGetPastAnUnresponsiveMember(t *testing.T) {
 				}
 				return respondAfter(rand.N(10 * time.Millisecond))(ctx)
 			})
-			require.Less(t, time.Since(began), HedgeAfter(caller.Patience)+100*time.Millisecond)
+			require.Less(t, time.Since(began), HedgeAfter(caller.FailoverTimeout)+100*time.Millisecond)
 		})
 	}
 }
@@ -143,7 +143,7 @@ func TestBudget_LongOutage(t *testing.T) {
 				return ctx.Err()
 			})
 			require.Less(t, ratio*float64(goroutines), 1100.0, "one request a second, and four for each call")
-			require.LessOrEqual(t, time.Since(over), caller.Patience)
+			require.LessOrEqual(t, time.Since(over), caller.FailoverTimeout)
 		})
 	}
 }

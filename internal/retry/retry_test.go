@@ -38,7 +38,7 @@ func (s *sent) call() (n int, end func()) {
 	}
 }
 
-// A third of the patience twice, then intervals that double up to the patience, two calls each time. Each
+// A third of the failover timeout twice, then intervals that double up to the failover timeout, two calls each time. Each
 // interval is up to a tenth shorter at random. The first call is not called off: its answer is as good.
 func TestCall_HedgingSchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -117,7 +117,7 @@ func TestCall_NoHedgeWhileRetrying(t *testing.T) {
 		last := s.at[len(s.at)-3:]
 		require.Less(t, last[0]-time.Hour, MaxPause)
 		require.Equal(t, last[1], last[2], "two are sent")
-		require.Equal(t, 2*time.Second, last[1]-last[0], "a third of the patience later")
+		require.Equal(t, 2*time.Second, last[1]-last[0], "a third of the failoverTimeout later")
 	})
 }
 
@@ -151,12 +151,12 @@ func TestCall_FirstResponseCounts(t *testing.T) {
 
 // gRPC takes the members in turn, for all calls of a client. One of them may come between any two calls of one Call.
 func TestCall_ReachesAnotherMember(t *testing.T) {
-	const patience, none = 6 * time.Second, 0
+	const failoverTimeout, none = 6 * time.Second, 0
 	for _, before := range []int{0, 1} { // calls of others after the first call
 		for _, between := range []int{none, 2, 3} { // the call of this Call after which another one comes
 			synctest.Test(t, func(t *testing.T) {
 				s := &sent{began: time.Now()}
-				_, err := Call(t.Context(), newCaller(patience), func(ctx context.Context) (int, error) {
+				_, err := Call(t.Context(), newCaller(failoverTimeout), func(ctx context.Context) (int, error) {
 					n, end := s.call()
 					defer end()
 					turn := n - 1
@@ -172,7 +172,7 @@ func TestCall_ReachesAnotherMember(t *testing.T) {
 					return n, ctx.Err()
 				})
 				require.NoError(t, err)
-				limit := HedgeAfter(patience)
+				limit := HedgeAfter(failoverTimeout)
 				if between == 2 { // within the first hedge
 					limit *= 2
 				}
@@ -276,7 +276,7 @@ func TestCall_NoRetryOnAClosedClient(t *testing.T) {
 		time.AfterFunc(time.Second, func() { client.Close() })
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		caller := &Caller{Client: NewClient(client), Patience: time.Hour}
+		caller := &Caller{Client: NewClient(client), FailoverTimeout: time.Hour}
 		_, err := Call(ctx, caller, func(context.Context) (int, error) { return 0, rpctypes.ErrNoLeader })
 		require.Equal(t, context.Canceled, err)
 		require.Equal(t, time.Second, time.Since(began))
@@ -291,6 +291,6 @@ func TestCall_Allocations(t *testing.T) {
 	require.LessOrEqual(t, allocs, 5.0)
 }
 
-func newCaller(patience time.Duration) *Caller {
-	return &Caller{Client: NewClient(&v3.Client{}), Patience: patience}
+func newCaller(failoverTimeout time.Duration) *Caller {
+	return &Caller{Client: NewClient(&v3.Client{}), FailoverTimeout: failoverTimeout}
 }

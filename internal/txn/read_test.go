@@ -30,24 +30,24 @@ func (s *silent) Get(ctx context.Context, key string, opts ...v3.OpOption) (*v3.
 	return s.present.Get(ctx, key, opts...)
 }
 
-func run(t *testing.T, kv v3.KV, patience time.Duration, apply func(*Attempt) error) error {
+func run(t *testing.T, kv v3.KV, failoverTimeout time.Duration, apply func(*Attempt) error) error {
 	client := v3.NewCtxClient(t.Context())
 	client.KV = kv
 	_, err := Run(client, apply, Options{
-		Level: Serializable, Ctx: t.Context(), Patience: patience, Conn: retry.NewClient(client), Contention: &Contention{},
+		Level: Serializable, Ctx: t.Context(), FailoverTimeout: failoverTimeout, Conn: retry.NewClient(client), Contention: &Contention{},
 	})
 	return err
 }
 
 func TestReadsDontWaitForASilentMember(t *testing.T) {
-	for _, patience := range []time.Duration{3 * time.Second, time.Hour} {
+	for _, failoverTimeout := range []time.Duration{3 * time.Second, time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
-			require.NoError(t, run(t, &silent{}, patience, func(a *Attempt) error {
+			require.NoError(t, run(t, &silent{}, failoverTimeout, func(a *Attempt) error {
 				require.Equal(t, "new", a.Get("a"))
 				return nil
 			}))
-			require.LessOrEqual(t, time.Since(began), min(patience, maxPatience)/3)
+			require.LessOrEqual(t, time.Since(began), min(failoverTimeout, maxFailoverTimeout)/3)
 		})
 	}
 }

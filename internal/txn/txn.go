@@ -52,14 +52,14 @@ var (
 
 // Options configure a transaction.
 type Options struct {
-	Level          Level
-	Ctx            context.Context // ends the transaction
-	Prefetch       []string
-	PrefetchRanges []Interval
-	Guards         []v3.Cmp
-	MaxOps         int           // of a commit; 0: unknown
-	MaxConflicts   int           // 0: any number
-	Patience       time.Duration // for how long a blocked transaction may miss a change
+	Level           Level
+	Ctx             context.Context // ends the transaction
+	Prefetch        []string
+	PrefetchRanges  []Interval
+	Guards          []v3.Cmp
+	MaxOps          int           // of a commit; 0: unknown
+	MaxConflicts    int           // 0: any number
+	FailoverTimeout time.Duration // for how long a blocked transaction may miss a change
 
 	OnAttempt func(Report)                 // called after every attempt; may be nil
 	OnRetry   func(context.Context, error) // called when a request is sent again; may be nil

@@ -91,7 +91,7 @@ func (w *waiter) change(ctx context.Context) (snapshot, error) {
 // which the user may have no permission to read.
 func (w *waiter) watch(ctx context.Context) *watch.Watcher {
 	q := w.watched[0]
-	watcher := w.options.Watches.Watch(ctx, w.options.Patience, q.first(), 0, q.extent()...)
+	watcher := w.options.Watches.Watch(ctx, w.options.FailoverTimeout, q.first(), 0, q.extent()...)
 	for _, q := range w.watched[1:] {
 		watcher.Add(q.first(), 0, q.extent()...)
 	}

@@ -53,7 +53,7 @@ func (s silentTxn) Commit() (*v3.TxnResponse, error) {
 	}, nil
 }
 
-// A silent member delays a transaction for no longer than the patience.
+// A silent member delays a transaction for no longer than the failover timeout.
 func TestSilenceEndsABlockedTransactionsWatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -69,7 +69,7 @@ func TestSilenceEndsABlockedTransactionsWatch(t *testing.T) {
 			}
 			return nil
 		}, Options{
-			Level: Serializable, Ctx: ctx, Patience: time.Minute,
+			Level: Serializable, Ctx: ctx, FailoverTimeout: time.Minute,
 			Watches: watch.NewWatches(c, retry.NewClient(c)), Conn: retry.NewClient(c), Contention: &Contention{},
 		})
 		require.NoError(t, err)
@@ -137,7 +137,7 @@ func TestRetryAfterAnOlderBackupWasRestored(t *testing.T) {
 				a.Retry()
 			}
 			return nil
-		}, Options{Level: Serializable, Ctx: ctx, Patience: time.Second, Watches: watch.NewWatches(c, retry.NewClient(c)), Conn: retry.NewClient(c), Contention: &Contention{}})
+		}, Options{Level: Serializable, Ctx: ctx, FailoverTimeout: time.Second, Watches: watch.NewWatches(c, retry.NewClient(c)), Conn: retry.NewClient(c), Contention: &Contention{}})
 		return err
 	})
 	cluster.WaitWatchers(t, 1)
@@ -160,7 +160,7 @@ func TestASnapshotThatTheStoreDoesNotHaveAnyMore(t *testing.T) {
 		require.Equal(t, attempts == 1, a.Get("a") == "old")
 		a.Get("b")
 		return nil
-	}, Options{Level: Serializable, Ctx: t.Context(), Patience: time.Second, Conn: retry.NewClient(c), Contention: &Contention{}})
+	}, Options{Level: Serializable, Ctx: t.Context(), FailoverTimeout: time.Second, Conn: retry.NewClient(c), Contention: &Contention{}})
 	require.NoError(t, err)
 	require.Equal(t, 2, attempts)
 }

@@ -17,10 +17,10 @@ const maxInterval = 5 * time.Second
 
 // supervise ends the stream when its member is unresponsive or does not keep up. Silence proves
 // nothing, because there may be no events. So the stream is probed, which costs the same for any
-// number of watches. A dead stream is found within two thirds of the patience, which leaves the
+// number of watches. A dead stream is found within two thirds of the failover timeout, which leaves the
 // rest for a read by the user that has to be sent twice.
 func (st *stream) supervise() {
-	third := st.group.patience / 3
+	third := st.group.failoverTimeout / 3
 	// The first response may take longer, because a round trip of half a TTL is no reason to leave.
 	for alive := st.await(st.opened, 2*third); alive; alive = st.probe(third) {
 		retry.Sleep(st.ctx, retry.Spread(min(third, maxInterval)))
@@ -86,7 +86,7 @@ func (st *stream) readRevision(limit time.Duration) int64 {
 	defer stop()
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	caller := &retry.Caller{Client: st.all.conn, Patience: limit}
+	caller := &retry.Caller{Client: st.all.conn, FailoverTimeout: limit}
 	resp, err := retry.Call(ctx, caller, func(ctx context.Context) (*v3.GetResponse, error) {
 		return st.all.conn.KV().Get(ctx, st.key, v3.WithCountOnly())
 	})
