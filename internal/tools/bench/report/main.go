@@ -1,10 +1,9 @@
-// Command report merges new benchmark results into the published ones, and regenerates the tables
-// and the chart of a page from them:
+// Command report merges new benchmark results into the published ones, and regenerates a chart and
+// the tables of pages from them:
 //
-//	report -page performance.md [new-results.txt ...]
+//	report -results published.txt -chart chart.svg [-page page.md]... [new-results.txt ...]
 //
-// The published results and the chart are next to the page, with the extensions .txt and .svg. The
-// page asks for a table with a pair of comments:
+// A page asks for a table with a pair of comments:
 //
 //	<!-- table PATTERN UNIT [BASE] -->
 //	<!-- end -->
@@ -12,31 +11,51 @@
 // The table has a row for each workload whose name matches the regular expression, and a column for
 // each library. Ratios are relative to the library BASE, by default upstream. A block that starts
 // with <!-- machine PATTERN --> says when and where the matching workloads ran.
+//
+// A summary compares one library with upstream in a few rows. Each pattern has to match exactly one
+// workload:
+//
+//	<!-- summary LIBRARY
+//	PATTERN UNIT the label of the row
+//	-->
+//	<!-- end -->
 package main
 
 import (
 	"flag"
+	"fmt"
 	"log"
 	"os"
-	"strings"
 )
+
+// publication names the files that the command keeps up to date.
+type publication struct {
+	results, chart string
+	pages          []string
+}
 
 func main() {
 	log.SetFlags(0)
 	log.SetPrefix("report: ")
-	page := flag.String("page", "", "the Markdown `file` to update")
+	var p publication
+	flag.StringVar(&p.results, "results", "", "the `file` with the published results")
+	flag.StringVar(&p.chart, "chart", "", "the SVG `file` to write")
+	flag.Func("page", "a Markdown `file` to update; may be repeated", func(page string) error {
+		p.pages = append(p.pages, page)
+		return nil
+	})
 	flag.Parse()
-	if *page == "" {
-		log.Fatal("-page is required")
+	if p.results == "" || p.chart == "" {
+		log.Fatal("-results and -chart are required")
 	}
-	if err := update(*page, flag.Args()); err != nil {
+	if err := p.update(flag.Args()); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func update(page string, files []string) error {
-	stem := strings.TrimSuffix(page, ".md")
-	all, err := read(stem + ".txt")
+// update adds the results in the files. If they or a page are invalid, it writes nothing.
+func (p publication) update(files []string) error {
+	all, err := read(p.results)
 	if err != nil && !os.IsNotExist(err) {
 		return err
 	}
@@ -47,19 +66,23 @@ func update(page string, files []string) error {
 		}
 		all = all.merge(newer)
 	}
-	old, err := os.ReadFile(page)
-	if err != nil {
+	texts := make([]string, len(p.pages))
+	for i, page := range p.pages {
+		old, err := os.ReadFile(page)
+		if err != nil {
+			return err
+		}
+		if texts[i], err = fill(string(old), all); err != nil {
+			return fmt.Errorf("%s: %w", page, err)
+		}
+	}
+	if err := all.write(p.results); err != nil {
 		return err
 	}
-	text, err := fill(string(old), all)
-	if err != nil {
-		return err
+	for i, page := range p.pages {
+		if err := os.WriteFile(page, []byte(texts[i]), 0o644); err != nil {
+			return err
+		}
 	}
-	if err := all.write(stem + ".txt"); err != nil {
-		return err
-	}
-	if err := os.WriteFile(page, []byte(text), 0o644); err != nil {
-		return err
-	}
-	return writeChart(stem+".svg", all)
+	return writeChart(p.chart, all)
 }

@@ -9,10 +9,12 @@ import (
 
 const prefix = "BenchmarkFreeLock/cluster=single/rtt=0s/goroutines="
 
+var files = publication{results: "page.txt", chart: "page.svg", pages: []string{"page.md"}}
+
 // publish updates page.md with the results and returns its text.
 func publish(t *testing.T, results string) string {
 	require.NoError(t, os.WriteFile("new.txt", []byte(results), 0o600))
-	require.NoError(t, update("page.md", []string{"new.txt"}))
+	require.NoError(t, files.update([]string{"new.txt"}))
 	text, err := os.ReadFile("page.md")
 	require.NoError(t, err)
 	return string(text)
@@ -58,6 +60,38 @@ func TestUpdate_RerunReplacesWholeRows(t *testing.T) {
 func TestUpdate_RejectsDamagedResults(t *testing.T) {
 	newPage(t, "")
 	require.NoError(t, os.WriteFile("new.txt", []byte(prefix+"1/lib=upstream 1 fast ops/s\n"), 0o600))
-	require.ErrorContains(t, update("page.md", []string{"new.txt"}), "new.txt:1")
+	require.ErrorContains(t, files.update([]string{"new.txt"}), "new.txt:1")
 	require.NoFileExists(t, "page.txt")
+}
+
+func TestUpdate_SummaryOnEveryPage(t *testing.T) {
+	const begin = "<!-- summary Locks.Do\n=4$ ops/s four goroutines\n=1$ p99-sec one goroutine\n-->\n"
+	newPage(t, begin+"stale\n<!-- end -->\n")
+	require.NoError(t, os.WriteFile("other.md", []byte(begin+"<!-- end -->\n"), 0o600))
+	require.NoError(t, os.WriteFile("new.txt", []byte(
+		prefix+"1/lib=upstream 1 2000000 p99-ns\n"+prefix+"1/lib=Locks.Do 1 1000000 p99-ns\n"+
+			prefix+"4/lib=upstream 1 30 ops/s\n"+prefix+"4/lib=Locks.Do 1 90 ops/s\n"+prefix+"4/lib=Mutex.Do 1 31 ops/s\n"), 0o600))
+	both := publication{results: "page.txt", chart: "page.svg", pages: []string{"page.md", "other.md"}}
+	require.NoError(t, both.update([]string{"new.txt"}))
+	for _, page := range both.pages {
+		text, err := os.ReadFile(page)
+		require.NoError(t, err)
+		require.Equal(t, begin+"\n| | upstream's `Mutex` | `Locks.Do` |\n|---|---:|---:|\n"+
+			"| four goroutines | 30 | 90 (3×) |\n| one goroutine | 2 ms | 1 ms (0.5×) |\n\n<!-- end -->\n", string(text))
+	}
+}
+
+func TestUpdate_RejectsInvalidSummary(t *testing.T) {
+	for row, want := range map[string]string{
+		"FreeLock ops/s ambiguous": "page.md: FreeLock matches 2 workloads",
+		"HandOver ops/s missing":   "page.md: HandOver matches 0 workloads",
+		"=1$ ops/s":                "needs a pattern, a unit and a label",
+		"( ops/s unbalanced":       "missing closing )",
+	} {
+		newPage(t, "<!-- summary Locks.Do\n"+row+"\n-->\n<!-- end -->\n")
+		results := prefix + "1/lib=upstream 1 10 ops/s\n" + prefix + "4/lib=upstream 1 30 ops/s\n"
+		require.NoError(t, os.WriteFile("new.txt", []byte(results), 0o600))
+		require.ErrorContains(t, files.update([]string{"new.txt"}), want)
+		require.NoFileExists(t, "page.txt")
+	}
 }

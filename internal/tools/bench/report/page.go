@@ -15,7 +15,8 @@ var block = regexp.MustCompile(`(?s)(<!-- (table|machine) (\S+) ?(\S*) ?(\S*) --
 
 // fill regenerates the blocks of a page.
 func fill(page string, all workloads) (string, error) {
-	var errs []error
+	page, err := fillSummaries(page, all)
+	errs := []error{err}
 	page = block.ReplaceAllStringFunc(page, func(old string) string {
 		m := block.FindStringSubmatch(old)
 		begin, kind, unit, base, end := m[1], m[2], m[4], cmp.Or(m[5], "upstream"), m[6]

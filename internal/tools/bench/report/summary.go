@@ -1,0 +1,46 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+var summaryBlock = regexp.MustCompile(`(?s)(<!-- summary (\S+)\n(.*?)-->\n).*?(<!-- end -->)`)
+
+// fillSummaries regenerates the summaries of a page.
+func fillSummaries(page string, all workloads) (string, error) {
+	var errs []error
+	page = summaryBlock.ReplaceAllStringFunc(page, func(old string) string {
+		m := summaryBlock.FindStringSubmatch(old)
+		begin, lib, rows, end := m[1], m[2], m[3], m[4]
+		var out strings.Builder
+		fmt.Fprintf(&out, "| | upstream's `Mutex` | `%s` |\n|---|---:|---:|\n", lib)
+		for spec := range strings.Lines(rows) {
+			row, err := summaryRow(spec, lib, all)
+			errs = append(errs, err)
+			out.WriteString(row)
+		}
+		return begin + "\n" + out.String() + "\n" + end
+	})
+	return page, errors.Join(errs...)
+}
+
+// summaryRow returns the row for a line of the form "PATTERN UNIT label".
+func summaryRow(spec, lib string, all workloads) (string, error) {
+	fields := strings.Fields(spec)
+	if len(fields) < 3 {
+		return "", fmt.Errorf("the row %q needs a pattern, a unit and a label", strings.TrimSpace(spec))
+	}
+	pattern, err := regexp.Compile(fields[0])
+	if err != nil {
+		return "", err
+	}
+	ws := all.matching(pattern)
+	if len(ws) != 1 {
+		return "", fmt.Errorf("%s matches %d workloads instead of one", pattern, len(ws))
+	}
+	unit, label := fields[1], strings.Join(fields[2:], " ")
+	return fmt.Sprintf("| %s | %s | %s |\n", label, cell(ws[0], "upstream", unit, "upstream"), cell(ws[0], lib, unit, "upstream")), nil
+}
