@@ -87,6 +87,7 @@ func TestConnection_Password(t *testing.T) {
 
 	// This role may read nothing but the queue of a.
 	require.Contains(t, mustRun(t, "a/free", "--user", "viewer:secret"), "is free")
+	require.Contains(t, mustRun(t, "-prefix", "a/free/", "--user", "viewer:secret"), "No lock")
 	require.EqualError(t, run(ctx, &output{}, []string{"-evict", token, "a/held", "--user", "viewer:secret"}),
 		"nothing was evicted: etcdserver: permission denied")
 	mustRun(t, "-evict", token, "a/held", "--user", "root:a:b")

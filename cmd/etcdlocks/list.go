@@ -46,7 +46,10 @@ func (c command) list(ctx context.Context) error {
 	d := directory{Prefix: prefix, Locks: summarize(queues, c.permits)}
 	if len(queues) == 0 {
 		text := fmt.Sprintf("No lock whose name begins with %q is in use.\n", prefix)
-		if d.Note = wildcardHint(prefix); d.Note != "" {
+		if d.Note, err = c.suggestPrefix(ctx, prefix); err != nil {
+			return err
+		}
+		if d.Note != "" {
 			text += d.Note + "\n"
 		}
 		return emit(c, d, text)

@@ -69,3 +69,31 @@ func TestOptions_Prefix(t *testing.T) {
 		require.Equal(t, []string{"o/"}, o.names, args)
 	}
 }
+
+func TestOptions_SlashAfterEndpoint(t *testing.T) {
+	o, err := parse([]string{"-endpoints", "one:1/,", "[::1]:2/,http://three:3/", "-endpoints", "unix:///run/etcd:4", "a"})
+	require.NoError(t, err)
+	require.Equal(t, []string{"one:1", "[::1]:2", "http://three:3/", "unix:///run/etcd:4"}, o.client.Endpoints)
+
+	address := strings.TrimPrefix(cluster(t).Endpoints()[0], "http://")
+	require.Contains(t, mustRun(t, "-endpoints", address+"/", "a"), "is free")
+}
+
+func TestOptions_FormatFromEnvironment(t *testing.T) {
+	for _, c := range []struct {
+		variable string
+		args     []string
+		asJSON   bool
+	}{
+		{"json", nil, true},
+		{"json", []string{"-w", "simple"}, false},
+		{"json", []string{"-json=false"}, false},
+		{"table", []string{"-json"}, true},
+		{"protobuf", nil, false}, // set for etcdctl
+	} {
+		t.Setenv("ETCDCTL_WRITE_OUT", c.variable)
+		o, err := parse(append(c.args, "a"))
+		require.NoError(t, err, c)
+		require.Equal(t, c.asJSON, o.asJSON, c)
+	}
+}

@@ -57,3 +57,22 @@ func TestSuggest_ArgumentsThatAreNoNames(t *testing.T) {
 	require.Contains(t, mustRun(t, "-json", "-prefix", "locks/*"), `use -prefix locks/"`)
 	require.NotContains(t, mustRun(t, "-json", "watch", "report", "job", "a%2Fb", "{tenant}/a"), "note")
 }
+
+func TestSuggest_Prefix(t *testing.T) {
+	putKeys(t, openSession(t, cluster(t)), "locks/a/LEASE/7", "u/a%2Bb/x/~r/LEASE/7", "data/row")
+	for arg, want := range map[string]string{
+		"/locks/": "locks/",
+		"/locks":  "locks",
+		"u/a+b/":  "u/a%2Bb/",
+		"/":       `""`,
+	} {
+		lines := rows(mustRun(t, "-prefix", arg))
+		require.Equal(t, []string{"Other locks are in use; try -prefix " + want}, lines[1:], arg)
+		var got directory
+		require.NoError(t, json.Unmarshal([]byte(mustRun(t, "-json", "-prefix", arg)), &got))
+		require.Equal(t, directory{Prefix: arg, Locks: []summary{}, Note: lines[1]}, got)
+	}
+	for _, arg := range []string{"/data/", "/nothing/"} {
+		require.NotContains(t, mustRun(t, "-json", "-prefix", arg), "note")
+	}
+}
