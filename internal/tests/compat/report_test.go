@@ -64,7 +64,7 @@ func (r *report) String() string {
 
 // The page explains every row, and blames upstream for exactly those that it fails.
 func TestRows_AreDocumented(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/compatibility.md")
+	page, err := os.ReadFile("../../../maintainers/compatibility.md")
 	require.NoError(t, err)
 	differences, same, found := strings.Cut(string(page), "## What both packages do")
 	require.True(t, found)

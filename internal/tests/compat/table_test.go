@@ -14,7 +14,7 @@ import (
 	"example.com/etcd/concurrency/internal/tests/library"
 )
 
-// row is one promise of the contract. docs/compatibility.md explains each by its id.
+// row is one promise of the contract. maintainers/compatibility.md explains each by its id.
 type row struct {
 	id      string
 	promise string
