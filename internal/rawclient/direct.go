@@ -36,7 +36,7 @@ func (c *Client) KVReplaced() bool { return c.direct == nil || c.direct.api != c
 func (d *direct) commit(ctx context.Context, txn Txn) (*v3.TxnResponse, error) {
 	resp, err := d.remote.Txn(ctx, &pb.TxnRequest{
 		Compare: encodeAll(txn.If, d.compare), Success: encodeAll(txn.Then, d.request), Failure: encodeAll(txn.Else, d.request),
-	}, d.opts...)
+	}, loginOptions(ctx, d.opts)...)
 	if err != nil {
 		return nil, rpctypes.Error(err)
 	}

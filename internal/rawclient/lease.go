@@ -14,7 +14,7 @@ import (
 func (c *Client) Lease() v3.Lease {
 	// Only a client with a connection has the call options that make requests wait for one.
 	if service := c.LeaseService(); service != nil && c.client.ActiveConnection() != nil {
-		return v3.NewLeaseFromLeaseClient(service, c.client, 0)
+		return v3.NewLeaseFromLeaseClient(leaseService{service}, c.client, 0)
 	}
 	return c.client.Lease
 }

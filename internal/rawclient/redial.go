@@ -1,13 +1,17 @@
 package rawclient
 
 import (
+	"context"
 	"math/rand/v2"
 	"reflect"
 	"sync"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/status"
 )
 
 // redialState paces the attempts to reconnect.
@@ -16,6 +20,8 @@ type redialState struct {
 	planned bool       // a timer will make the next attempt
 	began   time.Time  // the first attempt since there was a connection
 	needed  time.Time  // the last call of Redial
+	asked   time.Time  // the last request for the reason
+	reason  error      // why there is no connection; nil if that is not known
 }
 
 const (
@@ -24,6 +30,8 @@ const (
 	maxRedialPause = 2 * time.Second
 	// maxRedial is how long the attempts continue after the last call of Redial.
 	maxRedial = time.Minute
+	// reasonPause is the time between two requests for the reason. etcd's client logs a warning for each.
+	reasonPause = 5 * time.Second
 )
 
 // Redial dials the members that have no connection, and continues until at least one is connected.
@@ -43,18 +51,18 @@ func (c *Client) Redial() {
 // Connect calls Redial if the client has no connection. Call it before a request that would wait
 // for one.
 func (c *Client) Connect() {
-	if c.connecting() {
+	if c.Disconnected() {
 		c.Redial()
 	}
 }
 
-// connecting reports whether the client has no connection, although it has tried to get one.
-func (c *Client) connecting() bool {
+// Disconnected reports whether the client has no connection, although it has tried to get one.
+func (c *Client) Disconnected() bool {
 	conn := c.client.ActiveConnection()
-	if conn == nil {
-		return false
-	}
-	state := conn.GetState()
+	return conn != nil && disconnected(conn.GetState())
+}
+
+func disconnected(state connectivity.State) bool {
 	return state == connectivity.Connecting || state == connectivity.TransientFailure
 }
 
@@ -68,10 +76,52 @@ func (c *Client) dial() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.planned = false
-		if c.connecting() && time.Since(r.needed) < maxRedial {
-			c.dial()
+		if !c.Disconnected() || time.Since(r.needed) >= maxRedial {
+			r.asked, r.reason = time.Time{}, nil
+			return
 		}
+		if c.client.ActiveConnection().GetState() == connectivity.TransientFailure && time.Since(r.asked) >= reasonPause {
+			r.asked = time.Now()
+			go c.askForReason()
+		}
+		c.dial()
 	})
+}
+
+// askForReason finds out why the last attempt to connect has failed. gRPC tells that only to a request
+// that does not wait for a connection. Such a request fails without being sent.
+func (c *Client) askForReason() {
+	ctx, cancel := context.WithTimeout(c.Ctx(), minRedialPause)
+	defer cancel()
+	_, err := pb.NewMaintenanceClient(c.client.ActiveConnection()).Status(ctx, &pb.StatusRequest{}, grpc.WaitForReady(false))
+	r := &c.redial
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if status.Code(err) == codes.Unavailable && r.planned {
+		r.reason = err
+	}
+}
+
+// ConnectionError returns why the client can't connect. It returns nil if there is a connection, and
+// until a moment after [Client.Redial].
+func (c *Client) ConnectionError() error {
+	if !c.Disconnected() {
+		return nil
+	}
+	c.redial.mu.Lock()
+	defer c.redial.mu.Unlock()
+	return c.redial.reason
+}
+
+// AwaitConnection returns when the client is no longer [Client.Disconnected], or ctx is done.
+func (c *Client) AwaitConnection(ctx context.Context) {
+	conn := c.client.ActiveConnection()
+	if conn == nil {
+		return
+	}
+	for state := conn.GetState(); disconnected(state) && conn.WaitForStateChange(ctx, state); {
+		state = conn.GetState()
+	}
 }
 
 // resetBackoff is conn.ResetConnectBackoff without its data race. That method iterates over the map

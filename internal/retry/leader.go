@@ -1,0 +1,79 @@
+package retry
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	v3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/metadata"
+)
+
+// A member that is cut off from its peers holds a request for seven seconds. If the request requires
+// a leader, the member refuses it at once without looking at it, and it can go to another member.
+
+// RequiresLeader reports whether ctx comes from [v3.WithRequireLeader].
+func RequiresLeader(ctx context.Context) bool {
+	md, _ := metadata.FromOutgoingContext(ctx)
+	return slices.Contains(md.Get(rpctypes.MetadataRequireLeaderKey), rpctypes.MetadataHasLeader)
+}
+
+// leaderContext is like [v3.WithRequireLeader], but allocates only if its parent has metadata. It does
+// not keep a copy of that, because the metadata of a place in a queue changes with the call that it serves.
+type leaderContext struct{ context.Context }
+
+// leaderOnly has no other value than the metadata that requires a leader, which gRPC never changes.
+var leaderOnly = v3.WithRequireLeader(context.Background())
+
+// Value implements [context.Context].
+func (c *leaderContext) Value(key any) any {
+	value, md := c.Context.Value(key), leaderOnly.Value(key)
+	switch {
+	case md == nil: // key is not that of the metadata
+		return value
+	case value == nil:
+		return md
+	}
+	return v3.WithRequireLeader(c.Context).Value(key)
+}
+
+// leaderSearch is how long [Read] and [Write] look for a member that has a leader. It is enough for
+// an election among the servers.
+const leaderSearch = 5 * time.Second
+
+// Read sends a request for a function that leaves retries to etcd's client. It calls send again only
+// if a member has refused the request unseen, for its token or for lack of a leader.
+//
+// If no member has a leader for five seconds, the request is sent without requiring one, so the caller
+// gets the errors that it would get without Read. If ctx itself requires a leader, the first refusal
+// is returned.
+func Read[R any](ctx context.Context, c *Client, send func(context.Context) (R, error)) (resp R, err error) {
+	attempt := func(ctx context.Context) (err error) {
+		resp, err = send(ctx)
+		return err
+	}
+	if !RequiresLeader(ctx) {
+		withLeader := &leaderContext{ctx}
+		for n, began := 0, time.Now(); time.Since(began) < leaderSearch; n++ {
+			if err = c.withToken(withLeader, attempt); !errors.Is(err, rpctypes.ErrNoLeader) {
+				return resp, err
+			}
+			if Pause(ctx, n); ctx.Err() != nil {
+				return resp, ctx.Err()
+			}
+		}
+	}
+	err = c.withToken(ctx, attempt)
+	return resp, err
+}
+
+// Write is [Read] for a request that must not be applied twice. If the program has wrapped client.KV, it
+// calls send only once, because the wrapper may report the refusal of a second request of its own.
+func Write[R any](ctx context.Context, c *Client, send func(context.Context) (R, error)) (R, error) {
+	if c.KVReplaced() {
+		return send(ctx)
+	}
+	return Read(ctx, c, send)
+}
