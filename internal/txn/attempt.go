@@ -22,6 +22,7 @@ type Attempt struct {
 	client  *v3.Client
 	options Options
 	began   time.Time
+	leasing bool // see uncached
 	retryState
 
 	reads   cache

@@ -40,7 +40,7 @@ func (a *Attempt) compile() compiled {
 		c.rereadings = a.rereadings()
 		c.rereadings = c.rereadings[:min(len(c.rereadings), limit)]
 		for _, q := range c.rereadings {
-			c.els = append(c.els, q.op(a.page))
+			c.els = append(c.els, a.uncached(q).op(a.page))
 		}
 	}
 	if len(c.then)+len(c.els) == 0 {

@@ -83,8 +83,9 @@ func Run(client *v3.Client, apply func(*Attempt) error, o Options) (*v3.TxnRespo
 		batch: cmp.Or(o.MaxOps, defaultBatch), page: defaultPage, contender: &contender{Contention: o.Contention},
 	}
 	defer state.contender.release()
+	leasing := isLeasing(client.KV)
 	for {
-		a := &Attempt{client: client, options: o, began: time.Now(), retryState: state}
+		a := &Attempt{client: client, options: o, began: time.Now(), leasing: leasing, retryState: state}
 		if err := a.ended(); err != nil {
 			return nil, err
 		}

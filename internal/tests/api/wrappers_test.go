@@ -14,8 +14,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	upstream "go.etcd.io/etcd/client/v3/concurrency"
-	"go.etcd.io/etcd/client/v3/leasing"
 	"go.etcd.io/etcd/client/v3/namespace"
 	"go.opentelemetry.io/contrib/instrumentation/google.golang.org/grpc/otelgrpc"
 	"go.opentelemetry.io/otel/codes"
@@ -32,13 +30,7 @@ func TestWrappers_AllOperations(t *testing.T) {
 	t.Parallel()
 	for name, wrap := range map[string]func(t *testing.T, space string) *clientv3.Client{
 		"leasing": func(t *testing.T, space string) *clientv3.Client {
-			c := client(t)
-			lease := granted(t, client(t), 600)
-			kv, stop, err := leasing.NewKV(c, space, upstream.WithLease(lease))
-			require.NoError(t, err)
-			t.Cleanup(stop)
-			c.KV = kv
-			return c
+			return withLeasing(t, client(t), space)
 		},
 		"namespace": func(t *testing.T, space string) *clientv3.Client {
 			c := client(t)
