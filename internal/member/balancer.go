@@ -1,0 +1,84 @@
+package member
+
+import (
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc/balancer"
+	"google.golang.org/grpc/balancer/base"
+)
+
+const balancerName = "etcd_concurrency_failover"
+
+func init() { balancer.Register(builder{}) }
+
+type builder struct{}
+
+func (builder) Name() string { return balancerName }
+
+func (builder) Build(cc balancer.ClientConn, opts balancer.BuildOptions) balancer.Balancer {
+	s := &selector{probe: probe}
+	return &connections{base.NewBalancerBuilder(balancerName, picker{s}, base.Config{}).Build(cc, opts), s}
+}
+
+// connections is the balancer of one client. It keeps a connection to each endpoint.
+type connections struct {
+	balancer.Balancer
+	selector *selector
+}
+
+func (c *connections) UpdateClientConnState(s balancer.ClientConnState) error {
+	addresses := slices.Clone(s.ResolverState.Addresses)
+	if len(addresses) == 0 { // base knows only addresses, and newer clients set only endpoints
+		for _, e := range s.ResolverState.Endpoints {
+			addresses = append(addresses, e.Addresses...)
+		}
+	}
+	// A client begins with the member that connects first, which should not be the same for all clients.
+	rand.Shuffle(len(addresses), func(i, j int) { addresses[i], addresses[j] = addresses[j], addresses[i] })
+	s.ResolverState.Addresses = addresses
+	return c.Balancer.UpdateClientConnState(s)
+}
+
+func (c *connections) Close() {
+	c.selector.close()
+	c.Balancer.Close()
+}
+
+// picker sends everything to the member that the selector has chosen.
+type picker struct{ selector *selector }
+
+// Build is called when a connection has come or gone.
+func (p picker) Build(info base.PickerBuildInfo) balancer.Picker {
+	p.selector.setConnected(slices.Collect(maps.Keys(info.ReadySCs)))
+	if len(info.ReadySCs) == 0 {
+		return base.NewErrPicker(balancer.ErrNoSubConnAvailable)
+	}
+	return p
+}
+
+func (p picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
+	st, c := p.selector.current.Load(), callOf(info.Ctx)
+	detach := c.attach(st)
+	if !timed(info.FullMethodName) {
+		return balancer.PickResult{SubConn: st.conn, Done: func(balancer.DoneInfo) { detach() }}, nil
+	}
+	response := st.expect()
+	return balancer.PickResult{SubConn: st.conn, Done: func(done balancer.DoneInfo) {
+		detach()
+		if done.Err == nil && !done.BytesSent { // the connection was lost, and gRPC picks again
+			response.stop()
+		} else {
+			response.end(done.Err)
+		}
+	}}, nil
+}
+
+// timed reports whether a healthy member ends a call of the method soon. That is not so for streams, which
+// time their messages instead, for maintenance, and for etcd's lock and election services.
+func timed(method string) bool {
+	return strings.HasPrefix(method, "/etcdserverpb.") && !strings.HasPrefix(method, "/etcdserverpb.Maintenance/") &&
+		!resumable(method)
+}

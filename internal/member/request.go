@@ -1,0 +1,71 @@
+package member
+
+import (
+	"context"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+
+	"example.com/etcd/concurrency/internal/contexts"
+)
+
+// maxMoves is how often a read is broken off. A large response may itself be what delays the probes, and
+// would then never arrive.
+const maxMoves = 2
+
+// interceptRequest decides what happens to a request in flight when the client moves.
+func interceptRequest(
+	ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+) error {
+	sendUntilMove := func() error {
+		c := newCall(ctx, false)
+		defer c.cancel(nil)
+		return c.explain(invoke(c.ctx, method, req, resp, cc, opts...))
+	}
+	switch {
+	case harmless(req):
+		for range maxMoves {
+			if err := sendUntilMove(); err != errMoved {
+				return err
+			}
+		}
+	case repeatedByLibrary(ctx, req):
+		return sendUntilMove() // the library has to know that it may be applied twice
+	}
+	return invoke(ctx, method, req, resp, cc, opts...)
+}
+
+// harmless reports whether a request can be sent again without telling its sender.
+func harmless(req any) bool {
+	switch req := req.(type) {
+	case *pb.RangeRequest, *pb.LeaseTimeToLiveRequest, *pb.LeaseLeasesRequest, *pb.MemberListRequest:
+		return true
+	case *pb.AuthenticateRequest: // each new stream waits for one
+		return true
+	case *pb.TxnRequest:
+		return !txnWrites(req)
+	}
+	return false
+}
+
+func txnWrites(txn *pb.TxnRequest) bool {
+	return slices.ContainsFunc(txn.GetSuccess(), opWrites) || slices.ContainsFunc(txn.GetFailure(), opWrites)
+}
+
+func opWrites(op *pb.RequestOp) bool {
+	if nested := op.GetRequestTxn(); nested != nil {
+		return txnWrites(nested)
+	}
+	return op.GetRequestRange() == nil
+}
+
+// repeatedByLibrary reports whether a request is a write that the library sends again after a lost connection.
+// The program's interceptors and wrappers get the context of such a write too, so its type has to fit as well.
+func repeatedByLibrary(ctx context.Context, req any) bool {
+	switch req.(type) {
+	case *pb.TxnRequest, *pb.LeaseGrantRequest, *pb.LeaseRevokeRequest:
+		return contexts.IsRepeatable(ctx)
+	}
+	return false
+}

@@ -1,0 +1,158 @@
+package member
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc/balancer"
+
+	"example.com/etcd/concurrency/internal/retry"
+)
+
+const (
+	// After a comparison that changed nothing, the next one waits four times as long as it took, within
+	// these bounds.
+	minRest, maxRest = 100 * time.Millisecond, 2 * time.Second
+	// avoidFor is how long the client is reluctant to return to a member that it has left.
+	avoidFor = time.Minute
+)
+
+// member is a member to which the client has a connection.
+type member struct {
+	conn balancer.SubConn
+	left time.Time // when the client last moved away from it
+}
+
+func (m member) avoided() bool { return time.Since(m.left) < avoidFor }
+
+// notAvoided returns the members that the client has not left recently.
+func notAvoided(members []member) []member {
+	return slices.DeleteFunc(slices.Clone(members), member.avoided)
+}
+
+// A selector chooses the member that a client uses.
+type selector struct {
+	probe   prober
+	current atomic.Pointer[stay] // nil before the first connection
+	running sync.WaitGroup
+
+	mu      sync.Mutex // guards the fields below, and changes of current
+	members []member
+	stop    context.CancelFunc // ends supervise; may be nil
+}
+
+// setConnected tells the selector to which members the client has a connection.
+func (s *selector) setConnected(conns []balancer.SubConn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	members := make([]member, len(conns))
+	for i, conn := range conns {
+		if members[i].conn = conn; s.index(conn) >= 0 {
+			members[i] = s.members[s.index(conn)]
+		}
+	}
+	s.members = members
+	switch st := s.current.Load(); {
+	case len(members) == 0:
+	case st == nil:
+		s.current.Store(newStay(anyOf(members).conn, newScope(), newScope()))
+	case s.index(st.conn) < 0:
+		// What is in flight has either failed, or may finish because the connection is closed gracefully.
+		s.current.Store(newStay(anyOf(members).conn, st.requests, st.streams))
+	}
+	s.restart()
+}
+
+func (s *selector) index(conn balancer.SubConn) int {
+	return slices.IndexFunc(s.members, func(m member) bool { return m.conn == conn })
+}
+
+// anyOf chooses a member at random, if possible one that is not avoided.
+func anyOf(members []member) member {
+	if preferred := notAvoided(members); len(preferred) > 0 {
+		members = preferred
+	}
+	return members[rand.N(len(members))]
+}
+
+// close returns when all probes have ended.
+func (s *selector) close() {
+	s.setConnected(nil)
+	s.running.Wait()
+}
+
+// restart supervises the current stay with the current members. The caller holds s.mu.
+func (s *selector) restart() {
+	if s.stop != nil {
+		s.stop()
+	}
+	if len(s.members) < 2 {
+		return // a suspicion is kept until there is a choice
+	}
+	st := s.current.Load()
+	others := slices.DeleteFunc(slices.Clone(s.members), func(m member) bool { return m.conn == st.conn })
+	var ctx context.Context
+	ctx, s.stop = context.WithCancel(context.Background())
+	s.running.Go(func() { s.supervise(ctx, st, others) })
+}
+
+// supervise compares the member of st with the others whenever it is suspected, until the client moves or
+// ctx ends.
+func (s *selector) supervise(ctx context.Context, st *stay, others []member) {
+	var slowUntil time.Time // a slow probe explains the failures of requests that were sent before its end
+	for ctx.Err() == nil {
+		select {
+		case <-st.suspected:
+		case <-ctx.Done():
+			return
+		}
+		failure, began := st.failure.Swap(nil), time.Now()
+		if to, ok := s.probe.quickerThan(ctx, st.conn, others); ok && s.move(ctx, to, true) {
+			return
+		}
+		took := time.Since(began)
+		if took > st.stalledAfter()/2 {
+			slowUntil = time.Now()
+		}
+		if failure != nil && failure.After(slowUntil) {
+			// The member answers probes but fails requests. Perhaps all do, so each gets one try, and no
+			// request is sent twice.
+			limited, cancel := context.WithTimeout(ctx, probesInARow*st.stalledAfter()/2)
+			to, ok := s.probe.quickest(limited, notAvoided(others))
+			cancel()
+			if ok && s.move(ctx, to, false) {
+				return
+			}
+		}
+		if ctx.Err() != nil {
+			st.suspect() // the next supervisor begins again
+		}
+		retry.Sleep(ctx, min(max(4*took, minRest), maxRest))
+	}
+}
+
+// move makes the client use another member. It reports false if ctx has ended, because the members have
+// changed since they were compared. Streams always move, since nothing would notice a fault of the member
+// on which they were left.
+func (s *selector) move(ctx context.Context, to member, withRequests bool) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if ctx.Err() != nil {
+		return false
+	}
+	old := s.current.Load()
+	s.members[s.index(old.conn)].left = time.Now()
+	requests := old.requests
+	if withRequests {
+		requests = newScope()
+		defer old.requests.end()
+	}
+	s.current.Store(newStay(to.conn, requests, newScope()))
+	old.streams.end()
+	s.restart()
+	return true
+}

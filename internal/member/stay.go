@@ -1,0 +1,122 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/balancer"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"example.com/etcd/concurrency/internal/retry"
+)
+
+const (
+	// A response is overdue after four times the usual latency, within these bounds.
+	minOverdue, maxOverdue = 50 * time.Millisecond, 500 * time.Millisecond
+	// A request counts as failed after this long plus four times the usual latency.
+	minStalled = time.Second
+)
+
+// A stay is the time during which the client uses one member. It collects what speaks against the member.
+type stay struct {
+	conn              balancer.SubConn
+	requests, streams scope // end when those in flight are to be broken off
+
+	suspected chan struct{}             // has a token if the members are to be compared
+	failure   atomic.Pointer[time.Time] // when the request that failed last was sent
+	usual     atomic.Int64              // a moving average of the latency, which may miss a concurrent sample
+}
+
+// A scope is a context with the function that ends it.
+type scope struct {
+	ctx context.Context
+	end context.CancelFunc
+}
+
+func newScope() scope {
+	ctx, end := context.WithCancel(context.Background())
+	return scope{ctx, end}
+}
+
+func newStay(conn balancer.SubConn, requests, streams scope) *stay {
+	return &stay{conn: conn, requests: requests, streams: streams, suspected: make(chan struct{}, 1)}
+}
+
+func (st *stay) overdueAfter() time.Duration {
+	return min(max(4*time.Duration(st.usual.Load()), minOverdue), maxOverdue)
+}
+
+func (st *stay) stalledAfter() time.Duration { return minStalled + 4*time.Duration(st.usual.Load()) }
+
+// suspect has the members compared.
+func (st *stay) suspect() {
+	select {
+	case st.suspected <- struct{}{}:
+	default:
+	}
+}
+
+// failed is suspect for a request that has failed or stalled, which counts against the member even if it
+// answers probes. An election among the servers is not its fault.
+func (st *stay) failed(err error, sent time.Time) {
+	if err = rpctypes.Error(err); !errors.Is(err, rpctypes.ErrNoLeader) && !errors.Is(err, rpctypes.ErrLeaderChanged) {
+		st.failure.Store(&sent)
+	}
+	st.suspect()
+}
+
+// memberAtFault reports whether another member might not have returned err.
+func memberAtFault(err error) bool {
+	return status.Code(err) != codes.Canceled && retry.Transient(rpctypes.Error(err))
+}
+
+// pending is a response that has not arrived yet.
+type pending struct {
+	stay             *stay
+	sent             time.Time
+	overdue, stalled *time.Timer // stalled may be nil
+}
+
+// expect times the response to a request that is being sent.
+func (st *stay) expect() *pending {
+	p := st.expectSometime()
+	p.stalled = time.AfterFunc(st.stalledAfter(), func() { st.failed(retry.ErrNoAnswer, p.sent) })
+	return p
+}
+
+// expectSometime is expect for a response that may be overdue, but never counts as failed.
+func (st *stay) expectSometime() *pending {
+	return &pending{stay: st, sent: time.Now(), overdue: time.AfterFunc(st.overdueAfter(), st.suspect)}
+}
+
+// remind suspects the member again if the response is overdue.
+func (p *pending) remind() {
+	if time.Since(p.sent) > p.stay.overdueAfter() {
+		p.stay.suspect()
+	}
+}
+
+// stop stops waiting, and reports whether the response was overdue.
+func (p *pending) stop() (overdue bool) {
+	if p.stalled != nil {
+		p.stalled.Stop()
+	}
+	return !p.overdue.Stop()
+}
+
+// end records the result of the request.
+func (p *pending) end(err error) {
+	st, overdue := p.stay, p.stop()
+	switch {
+	case err == nil:
+		st.usual.Store((7*st.usual.Load() + int64(time.Since(p.sent))) / 8)
+	case status.Code(err) == codes.DeadlineExceeded && !overdue: // the caller may have left it no time
+		st.suspect()
+	case memberAtFault(err):
+		st.failed(err, p.sent)
+	}
+}
