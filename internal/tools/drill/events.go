@@ -1,0 +1,97 @@
+package main
+
+import (
+	"context"
+	"net/http"
+	"time"
+
+	"example.com/etcd/concurrency/internal/retry"
+)
+
+// An event is something that happens to etcd while it keeps its quorum.
+type event struct {
+	name, title string
+
+	hitsLeader bool // the victim leads the cluster
+	gateway    bool // clients know only the address of the gateway
+	password   bool
+	apart      bool // each subject gets a cluster of its own
+
+	// cause begins the event, and takes at most about its length. A fault that it leaves stays until
+	// the cluster is healed.
+	cause func(ctx context.Context, c *cluster, length time.Duration) error
+}
+
+var events = []event{
+	{name: "healthy", title: "Nothing fails", cause: func(context.Context, *cluster, time.Duration) error { return nil }},
+	{name: "frozen", title: "A follower freezes", cause: freeze},
+	{name: "slow", title: "A follower responds 1 s late", cause: slowDown},
+	{name: "cutoff", title: "A follower is cut off from its peers", cause: cutOff},
+	{name: "leader-crash", title: "etcd's leader crashes", cause: crash, hitsLeader: true},
+	{name: "leader-frozen", title: "etcd's leader freezes", cause: freeze, hitsLeader: true},
+	{name: "restart", title: "All members restart in turn", cause: restartMembers},
+	{name: "gateway", title: "A gateway responds with 502 and 404 for 1 s", cause: restartGateway, gateway: true},
+	{name: "password-frozen", title: "With a password, a follower freezes", cause: freeze, password: true},
+	{name: "password-restart", title: "With a password, all members restart in turn", cause: restartMembers, password: true, apart: true},
+}
+
+// freeze leaves the victim's connections to clients and peers open, and lets nothing through.
+func freeze(_ context.Context, c *cluster, _ time.Duration) error {
+	c.proxies[victim].Stall()
+	for m := range members {
+		if m != victim {
+			c.Link(victim, m).Stall()
+			c.Link(m, victim).Stall()
+		}
+	}
+	return nil
+}
+
+func slowDown(_ context.Context, c *cluster, _ time.Duration) error {
+	c.proxies[victim].Delay(time.Second / 2) // each way
+	return nil
+}
+
+func cutOff(_ context.Context, c *cluster, _ time.Duration) error { return c.Isolate(victim) }
+
+func crash(_ context.Context, c *cluster, _ time.Duration) error {
+	c.Stop(victim)
+	return nil
+}
+
+// restartMembers gives each member a third of the time, and keeps it down for a quarter of that. A
+// leader first hands over, as etcd does on SIGTERM.
+func restartMembers(ctx context.Context, c *cluster, length time.Duration) error {
+	start, turn := time.Now(), length/members
+	for m := range members {
+		retry.Sleep(ctx, time.Until(start.Add(time.Duration(m)*turn)))
+		if c.Leader() == m {
+			if err := c.MoveLeader((m + 1) % members); err != nil {
+				return err
+			}
+		}
+		// With authentication, an embedded server panics if it is stopped in the middle of a renewal.
+		// So its clients go first.
+		c.proxies[m].Sever()
+		retry.Sleep(ctx, 100*time.Millisecond)
+		c.Stop(m)
+		retry.Sleep(ctx, turn/4)
+		if err := c.Restart(m); err != nil {
+			return err
+		}
+		c.proxies[m].Heal()
+	}
+	return nil
+}
+
+// restartGateway does what clients see of a reverse proxy that restarts: it loses its backends, closes
+// its connections, and runs for a moment without routes.
+func restartGateway(ctx context.Context, c *cluster, _ time.Duration) error {
+	c.gateway.refuse(http.StatusBadGateway)
+	retry.Sleep(ctx, time.Second/2)
+	c.gateway.refuse(http.StatusNotFound)
+	c.gateway.cut()
+	retry.Sleep(ctx, time.Second/2)
+	c.gateway.accept()
+	return nil
+}

@@ -1,0 +1,106 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"maps"
+	"os"
+	"regexp"
+	"runtime"
+	"slices"
+	"strings"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/version"
+)
+
+const legend = `Each event lasts %g s. A call waits up to %g s for a lock, and then has as long for one guarded write, its work.
+p99 is the time within which 99%% of the calls returned, failed ones included. Meanwhile, an idle replica holds
+a lock and leads an election, with a TTL of %d s. The locks lost are its own and those of the calls.
+`
+
+// printReport writes a table for each load.
+func printReport(out io.Writer, o options, rows []row) {
+	fmt.Fprintf(out, legend, o.length.Seconds(), timeout.Seconds(), ttl)
+	for _, l := range o.loads {
+		fmt.Fprintf(out, "\n**%s**\n\n", l.title)
+		printTable(out, slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.load != l }))
+	}
+	fmt.Fprintf(out, "\n%s\n", describeOverlaps(rows))
+	fmt.Fprintf(out, "\nMeasured on %s with etcd %s and %s. Servers and services shared one machine: %s.\n",
+		time.Now().Format(time.DateOnly), version.Version, runtime.Version(), machine())
+}
+
+func printTable(out io.Writer, rows []row) {
+	fmt.Fprintln(out, "| event | service uses | calls | failed acquisitions | failed work | p99 | locks lost | leaderships lost |")
+	fmt.Fprintln(out, "|---|---|--:|--:|--:|--:|--:|--:|")
+	for i, r := range rows {
+		title := r.event.title
+		if i > 0 && rows[i-1].event.name == r.event.name {
+			title = ""
+		}
+		fmt.Fprintf(out, "| %s | %s | %d | %d | %d | %s | %d | %d |\n", title, r.subject.title,
+			len(r.latencies), r.failedAcquisitions, r.failedWork, formatLatency(r.p99()), r.locksLost, r.leadershipsLost)
+	}
+}
+
+func describeOverlaps(rows []row) string {
+	var cases []string
+	for _, r := range rows {
+		if r.overlaps > 0 {
+			cases = append(cases, fmt.Sprintf("* %s: %d (%s; %s)", r.subject.title, r.overlaps, r.event.title, r.load.title))
+		}
+	}
+	if len(cases) == 0 {
+		return "No lock and no election had two holders at a time."
+	}
+	return "Times that a lock or an election had two holders:\n\n" + strings.Join(cases, "\n")
+}
+
+func formatLatency(d time.Duration) string {
+	if d = d.Round(time.Millisecond); d < time.Second {
+		return fmt.Sprintf("%d ms", d.Milliseconds())
+	}
+	return fmt.Sprintf("%.1f s", d.Seconds())
+}
+
+func machine() string {
+	text := fmt.Sprintf("%s/%s, %d cores", runtime.GOOS, runtime.GOARCH, runtime.NumCPU())
+	info, _ := os.ReadFile("/proc/cpuinfo") // only on Linux
+	if model := regexp.MustCompile(`model name\s*: (.+)`).FindSubmatch(info); model != nil {
+		text += ", " + string(model[1])
+	}
+	return text
+}
+
+// checkExclusion returns an error if this package had two holders. Upstream's does not promise to tell
+// a holder of its loss in time.
+func checkExclusion(rows []row) (err error) {
+	for _, r := range rows {
+		if r.overlaps > 0 && !r.subject.upstream {
+			err = errors.Join(err, fmt.Errorf("%s: two holders at a time, %d times", r.id(), r.overlaps))
+		}
+	}
+	return err
+}
+
+// id names a row by the flags that select it.
+func (r row) id() string { return strings.Join([]string{r.event.name, r.load.name, r.subject.name}, "/") }
+
+// logFailures logs each kind of error of each row, with times that count from the onset of the event.
+func logFailures(rows []row) {
+	numbers := regexp.MustCompile(`-?[0-9][0-9a-f.]*(m?s)?`) // in names, keys, addresses and durations
+	for _, r := range rows {
+		times := map[string][]float64{}
+		for _, f := range r.failures {
+			kind := numbers.ReplaceAllString(f.text, "…")
+			times[kind] = append(times[kind], f.at.Sub(r.onset).Seconds())
+		}
+		for _, kind := range slices.Sorted(maps.Keys(times)) {
+			at := times[kind]
+			log.Printf("  %s: %d from %.2fs to %.2fs: %q", r.id(), len(at), slices.Min(at), slices.Max(at), kind)
+		}
+	}
+}

@@ -1,0 +1,22 @@
+//go:build check
+
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestRun(t *testing.T) {
+	for flags, want := range map[string]string{
+		// The fault hits: upstream's Mutex fails some acquisitions.
+		"-events frozen -loads busy":                                       "A follower freezes | upstream's `Mutex` | 100 | [1-9]",
+		"-events gateway,password-restart -loads quiet -subjects failover": "restart in turn | `Locks` with `failover` | 2 |",
+	} {
+		var out strings.Builder
+		require.NoError(t, run(t.Context(), strings.Fields("-length 1s "+flags), &out), flags)
+		require.Regexp(t, strings.ReplaceAll(want, "|", `\|`), out.String())
+	}
+}

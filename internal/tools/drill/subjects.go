@@ -1,0 +1,64 @@
+package main
+
+import (
+	"context"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
+)
+
+// The settings of the guide.
+const (
+	ttl     = 10 // seconds
+	margin  = 2 * time.Second
+	timeout = 2 * time.Second // for the lock, and again for the write
+)
+
+// A subject is a way to take locks.
+type subject struct {
+	name, title string
+	upstream    bool // it is upstream's package
+	failover    bool // its clients have the options of the package failover
+}
+
+var subjects = []subject{
+	{name: "upstream", title: "upstream's `Mutex`", upstream: true},
+	{name: "locks", title: "`Locks`"},
+	{name: "failover", title: "`Locks` with `failover`", failover: true},
+}
+
+// A locker takes the locks of one replica. It works until its client is closed. The context that it
+// passes to work ends when it knows that the lock or the leadership is lost.
+type locker interface {
+	// do calls work at most once, with the lock held. owner is the guard for writes.
+	do(ctx context.Context, name string, maxWait time.Duration, work func(ctx context.Context, owner clientv3.Cmp) error) error
+	// lead calls work whenever the replica leads, until ctx ends.
+	lead(ctx context.Context, name string, work func(context.Context) error) error
+}
+
+func (s subject) newLocker(client *clientv3.Client) locker {
+	if s.upstream {
+		return newUpstreamLocker(client)
+	}
+	opts := []concurrency.SessionOption{concurrency.WithTTL(ttl), concurrency.WithSafetyMargin(margin), concurrency.WithContext(client.Ctx())}
+	return ourLocker{client, opts, concurrency.NewLocks(client, opts...)}
+}
+
+// ourLocker uses Locks and RunLeader.
+type ourLocker struct {
+	client *clientv3.Client
+	opts   []concurrency.SessionOption
+	locks  *concurrency.Locks
+}
+
+func (l ourLocker) do(ctx context.Context, name string, maxWait time.Duration, work func(context.Context, clientv3.Cmp) error) error {
+	return l.locks.Do(ctx, name, func(ctx context.Context, held *concurrency.Held) error {
+		return work(ctx, held.IsOwner())
+	}, concurrency.MaxWait(maxWait))
+}
+
+func (l ourLocker) lead(ctx context.Context, name string, work func(context.Context) error) error {
+	return concurrency.RunLeader(ctx, l.client, name, "", work, l.opts...)
+}
