@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
+	"example.com/etcd/concurrency/failover"
 	"example.com/etcd/concurrency/internal/tests/library"
 	"example.com/etcd/concurrency/internal/tests/robustness/workload"
 )
@@ -35,8 +36,12 @@ type childHost struct{ childSpec }
 
 // Connect implements [workload.Host]. A client logs in when it is created, and the faults have begun by then.
 func (h childHost) Connect(string, ...grpc.DialOption) (client *clientv3.Client, err error) {
+	config := h.Credentials.config(h.Endpoints)
+	if h.Seed/2%2 == 0 { // in half of the rounds with tokens, and half of those without
+		config.DialOptions = failover.DialOptions()
+	}
 	for range 20 {
-		if client, err = clientv3.New(h.Credentials.config(h.Endpoints)); err == nil {
+		if client, err = clientv3.New(config); err == nil {
 			break
 		}
 		workload.Pause(context.Background(), 100*time.Millisecond)
