@@ -34,6 +34,9 @@ type fixture struct {
 	caller    string     // in the context of the last one
 }
 
+// delay is how long the batches of the fixture wait for more calls.
+const delay = 10 * time.Millisecond
+
 type caller struct{}
 
 func runBusy(t *testing.T, test func(t *testing.T, f *fixture)) {
@@ -42,7 +45,7 @@ func runBusy(t *testing.T, test func(t *testing.T, f *fixture)) {
 		f.client, _ = b.Client("client", grpc.WithChainUnaryInterceptor(f.intercept))
 		f.lease = f.open(b.T())
 		f.calls.Store(maxUndelayed)
-		f.inFlight, f.latency = 1, latency{recent: time.Second, base: time.Millisecond}
+		f.inFlight, f.latency = 1, latency{recent: time.Millisecond + parts*delay, base: time.Millisecond}
 		test(b.T(), f)
 	})
 }
@@ -107,18 +110,18 @@ func TestBatcher_Delay(t *testing.T) {
 	runBusy(t, func(t *testing.T, f *fixture) {
 		began := time.Now()
 		f.succeed(t, "behind/", "others/")
-		require.Equal(t, time.Second+maxDelay, time.Since(began).Truncate(maxDelay))
+		require.Equal(t, time.Second+delay, time.Since(began).Truncate(delay))
 
 		f.latency.base = time.Second
 		began = time.Now()
 		f.succeed(t, "distant/", "idle/")
-		require.Equal(t, time.Second, time.Since(began).Truncate(maxDelay))
+		require.Equal(t, time.Second, time.Since(began).Truncate(delay))
 
 		f.latency.base = time.Millisecond
 		f.calls.Store(0)
 		began = time.Now()
 		f.succeed(t, "alone/")
-		require.Equal(t, time.Second, time.Since(began).Truncate(maxDelay))
+		require.Equal(t, time.Second, time.Since(began).Truncate(delay))
 	})
 }
 
@@ -133,7 +136,7 @@ func TestBatcher_FullBatchDoesNotWait(t *testing.T) {
 		began := time.Now()
 		f.succeed(t, prefixes...)
 		require.Equal(t, [][]string{prefixes}, f.requests)
-		require.Equal(t, time.Second, time.Since(began).Truncate(maxDelay))
+		require.Equal(t, time.Second, time.Since(began).Truncate(delay))
 	})
 }
 
@@ -174,9 +177,9 @@ func TestBatcher_DeletionsInOneQueue(t *testing.T) {
 
 func TestBatcher_CallerGivesUp(t *testing.T) {
 	runBusy(t, func(t *testing.T, f *fixture) {
-		early, cancel := context.WithTimeout(t.Context(), maxDelay/2)
+		early, cancel := context.WithTimeout(t.Context(), delay/2)
 		defer cancel()
-		late, cancel := context.WithTimeout(t.Context(), 2*maxDelay)
+		late, cancel := context.WithTimeout(t.Context(), 2*delay)
 		defer cancel()
 		f.refuse = func([]string) error {
 			f.refuse = func([]string) error { return nil }
