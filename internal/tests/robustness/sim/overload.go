@@ -19,19 +19,32 @@ func (p *Plan) strain(rnd *rand.Rand, kinds workFunc) {
 	p.Length = min(p.Length, 3*time.Minute)
 }
 
+// measureLoad updates w.normalLoad, and reports whether ctx still lives. The load rises and falls by
+// more than a factor of two as workers wait behind long holds, so an average says too little about
+// the next seconds. The normal load is that of the busiest period so far.
+func (w *world) measureLoad(ctx context.Context) bool {
+	const periods, seconds = 10, 2
+	for range periods {
+		before := w.trace.requests.Load()
+		if !workload.Pause(ctx, seconds*time.Second) {
+			return false
+		}
+		w.normalLoad = max(w.normalLoad, int(w.trace.requests.Load()-before)/seconds+1)
+	}
+	return true
+}
+
 // overload measures the normal load and limits the server to a fraction of it for a while. Then the
 // server can handle half as much again as the normal load, and its backlog has to drain.
 //
 // If the clients send no more than they normally do, that takes less than twice as long as the
 // overload. Clients that react to slow responses with more requests keep the server behind.
 func overload(r *workload.Run, ctx context.Context, rnd *rand.Rand) string {
-	const sampleSeconds = 20
 	w := r.Host.(*world)
-	before := w.trace.requests.Load()
-	if !workload.Pause(ctx, sampleSeconds*time.Second) {
+	if !w.measureLoad(ctx) {
 		return ""
 	}
-	normal := int(w.trace.requests.Load()-before)/sampleSeconds + 1
+	normal := w.normalLoad
 	length := between(rnd, 10*time.Second, 40*time.Second)
 	for _, n := range r.Nodes {
 		n.DisturbAll(workload.Span{From: r.Now(), To: r.Now() + 3*length + time.Second})
