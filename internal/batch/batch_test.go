@@ -112,12 +112,12 @@ func TestBatcher_Delay(t *testing.T) {
 		f.succeed(t, "behind/", "others/")
 		require.Equal(t, time.Second+delay, time.Since(began).Truncate(delay))
 
-		f.latency.base = time.Second
+		f.latency = latency{recent: time.Second, base: time.Second}
 		began = time.Now()
 		f.succeed(t, "distant/", "idle/")
 		require.Equal(t, time.Second, time.Since(began).Truncate(delay))
 
-		f.latency.base = time.Millisecond
+		f.latency = latency{recent: time.Second, base: time.Millisecond}
 		f.calls.Store(0)
 		began = time.Now()
 		f.succeed(t, "alone/")
