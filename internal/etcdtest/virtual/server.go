@@ -55,7 +55,7 @@ var errDown = status.Error(codes.Unavailable, `connection error: desc = "transpo
 var errCut = status.Error(codes.Unavailable, "error reading from server: EOF")
 
 // Server is a real etcd server of one member without a listener. Its methods may be called from
-// any goroutine of the bubble, but for Start and Stop: those from one at a time.
+// any goroutine of the bubble, except that Start, Stop, BackUp and Restore must not overlap.
 type Server struct {
 	dir      string
 	capacity capacity
@@ -107,28 +107,42 @@ func (s *Server) Start() error {
 	if s.Running() {
 		return nil
 	}
-	begin := time.Now()
-	cfg, err := s.config()
+	etcd, err := s.boot()
 	if err != nil {
 		return err
 	}
+	s.open(etcd)
+	return nil
+}
+
+// boot starts a server that no client can reach yet.
+func (s *Server) boot() (*etcdserver.EtcdServer, error) {
+	begin := time.Now()
+	cfg, err := s.config()
+	if err != nil {
+		return nil, err
+	}
 	etcd, err := etcdserver.NewServer(cfg)
 	if err != nil {
-		return fmt.Errorf("virtual: start the server: %w", err)
+		return nil, fmt.Errorf("virtual: start the server: %w", err)
 	}
 	etcd.Start()
 	select {
 	case <-etcd.ReadyNotify():
 	case <-etcd.StopNotify():
-		return fmt.Errorf("virtual: the server stopped before it was ready")
+		return nil, fmt.Errorf("virtual: the server stopped before it was ready")
 	}
 	time.Sleep(starting - time.Since(begin))
+	return etcd, nil
+}
+
+// open lets the clients reach a server.
+func (s *Server) open(etcd *etcdserver.EtcdServer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.life = newLife(etcd)
 	close(s.started)
 	s.started = nil
-	return nil
 }
 
 // newLife takes in the services that etcd registers with gRPC.

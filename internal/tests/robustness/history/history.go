@@ -61,6 +61,8 @@ type Life struct {
 	Gone    time.Duration `json:"gone,omitempty"`    // when the event of the deletion arrived
 
 	Repeated bool `json:"repeated,omitempty"` // a proxy may have created it, without the knowledge of its session
+	Revived  bool `json:"revived,omitempty"`  // it began with a restore: the key had been deleted since the backup
+	Undone   bool `json:"undone,omitempty"`   // it ended with a restore: the key was not in the backup
 }
 
 // Nested separates the name of a lock from the number of a lock below it.

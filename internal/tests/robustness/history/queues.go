@@ -343,15 +343,21 @@ func checkOverstays(h History) (found []Violation) {
 	names := queues(h)
 	byName(h.Holds(), func(name string, holds []Hold) {
 		for _, hold := range holds {
-			life, ok := names[name].life(hold.Token)
-			if ok && life.Deleted != 0 && hold.End > life.Gone {
-				found = append(found, Violation{"overstay", hold.Package, life.Gone, fmt.Sprintf(
-					"%v held %q with token %d for %v after its key was deleted",
-					hold.Who, name, hold.Token, hold.End-life.Gone)})
+			if life, ok := names[name].life(hold.Token); ok {
+				found = append(found, overstay(hold, life)...)
 			}
 		}
 	})
 	return found
+}
+
+// overstay returns a violation if the hold outlasted its key.
+func overstay(hold Hold, life Life) []Violation {
+	if life.Deleted == 0 || hold.End <= life.Gone {
+		return nil
+	}
+	return []Violation{{"overstay", hold.Package, life.Gone, fmt.Sprintf(
+		"%v held %q with token %d for %v after its key was deleted", hold.Who, hold.Name, hold.Token, hold.End-life.Gone)}}
 }
 
 // checkLateness finds sessions that ended after their own deadline.

@@ -21,17 +21,17 @@ type auditor struct {
 	rec   *history.Recorder
 	delay func() time.Duration // see Host.Delay
 
-	mu     sync.Mutex                       // guards the fields below
-	rev    int64                            // of the last change that was recorded
-	lives  map[string]*history.Life         // by key
-	gone   map[history.Ticket]time.Duration // when the key was deleted
-	delays map[int64]time.Duration          // by token, how long the request was under way that created its key
+	mu     sync.Mutex                         // guards the fields below
+	rev    int64                              // of the last change that was recorded
+	lives  map[string]*history.Life           // by key
+	all    map[history.Ticket][]*history.Life // the oldest first; several only after a restore
+	delays map[int64]time.Duration            // by token, how long the request was under way that created its key
 	err    error
 }
 
 func newAuditor(rec *history.Recorder, delay func() time.Duration) *auditor {
 	return &auditor{
-		rec: rec, delay: delay, lives: map[string]*history.Life{}, gone: map[history.Ticket]time.Duration{},
+		rec: rec, delay: delay, lives: map[string]*history.Life{}, all: map[history.Ticket][]*history.Life{},
 		delays: map[int64]time.Duration{},
 	}
 }
@@ -73,8 +73,14 @@ func (a *auditor) goneAt(o ownership) (time.Duration, bool) {
 	defer a.mu.Unlock()
 	first := forever
 	for _, name := range o.names() {
-		if at, ok := a.gone[history.Ticket{Name: name, Token: o.Token}]; ok {
-			first = min(first, at)
+		var life *history.Life
+		for _, l := range a.all[history.Ticket{Name: name, Token: o.Token}] {
+			if l.Lease == o.Lease && (life == nil || l.Created <= o.Start || l.Revived) {
+				life = l
+			}
+		}
+		if life != nil && life.Deleted != 0 {
+			first = min(first, life.Gone)
 		}
 	}
 	return first, first != forever
@@ -169,20 +175,28 @@ func (a *auditor) beginRound(name string, now time.Duration, ev *mvccpb.Event) {
 }
 
 func (a *auditor) changeQueue(key string, now time.Duration, ev *mvccpb.Event) {
-	life := a.lives[key]
 	switch {
-	case ev.Type == mvccpb.Event_DELETE && life != nil:
-		life.Deleted, life.Gone = ev.Kv.ModRevision, now
-		a.gone[history.Ticket{Name: life.Name, Token: life.Token}] = now
-		a.rec.Add(history.Record{Life: life})
-		delete(a.lives, key)
+	case ev.Type == mvccpb.Event_DELETE && a.lives[key] != nil:
+		a.endLife(key, ev.Kv.ModRevision, now)
 	case ev.Type == mvccpb.Event_PUT && ev.Kv.CreateRevision == ev.Kv.ModRevision:
 		a.delays[ev.Kv.CreateRevision] = a.delay()
-		life := history.LifeOf(key)
-		life.Token, life.Lease, life.Created = ev.Kv.CreateRevision, ev.Kv.Lease, now
-		life.Value = string(ev.Kv.Value)
-		a.lives[key] = &life
+		a.beginLife(ev.Kv, now)
 	}
+}
+
+func (a *auditor) beginLife(kv *mvccpb.KeyValue, now time.Duration) *history.Life {
+	life := history.LifeOf(string(kv.Key))
+	life.Token, life.Lease, life.Value, life.Created = kv.CreateRevision, kv.Lease, string(kv.Value), now
+	ticket := history.Ticket{Name: life.Name, Token: life.Token}
+	a.lives[string(kv.Key)], a.all[ticket] = &life, append(a.all[ticket], &life)
+	return &life
+}
+
+func (a *auditor) endLife(key string, rev int64, now time.Duration) {
+	life := a.lives[key]
+	life.Deleted, life.Gone = rev, now
+	a.rec.Add(history.Record{Life: life})
+	delete(a.lives, key)
 }
 
 // ErrCompacted says that changes were compacted before they were passed to [Run.Audit].

@@ -105,10 +105,11 @@ func (c *Conditions) undisturbed(s Span) bool {
 }
 
 // longestUndisturbed returns the longest part of a span in which no call could fail, whatever the round trips were.
-func (c *Conditions) longestUndisturbed(s Span) time.Duration {
+// It leaves out the other spans too.
+func (c *Conditions) longestUndisturbed(s Span, others ...Span) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return longestFree(s, c.calls)
+	return longestFree(s, slices.Concat(c.calls, others))
 }
 
 // longestCalm returns the longest part of a span in which no call could fail, no connection was silent, and no round

@@ -31,6 +31,8 @@
 //	served    goroutines passed a lock on for longer than they may
 //	idle      a lock was free, and nothing was in the way, but the next waiter did not get it in time
 //	stale     an observer did not report a leader, or that there is none, although nothing was in the way
+//	revived   a lock was held with a ticket that had ended, and that a restore has brought back
+//	stuck     after a restore, a call waited although nobody held the lock and no other session was ahead
 //	liveness  after the faults, a name could not be locked, nobody led, or nobody passed a double barrier
 //	waiter    after the faults, a call did not return although everybody ahead of it had left
 //	hang      work went on after the end of its context
