@@ -44,7 +44,7 @@ func TestGuide(t *testing.T) {
 		for range 2 {
 			await(t, http.MethodPost, "http://"+listen+"/ship?order=42", "shipped\n")
 		}
-		await(t, http.MethodGet, "http://"+listen+"/metrics", `lock_acquired_total{name="orders"}`)
+		await(t, http.MethodGet, "http://"+listen+"/metrics", `lock_acquired_total{name="locks/orders"}`)
 		require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
 		require.NoError(t, exited.Wait(t))
 		require.Equal(t, 1, strings.Count(logs.String(), "shipping order=42"), logs.String())
