@@ -30,6 +30,15 @@ linters:
             - go.etcd.io/etcd/client/v3$
             - go.etcd.io/etcd/client/v3/namespace$
             - google.golang.org/grpc
+        balancer: # is experimental in gRPC, so only programs that import failover may depend on it
+          files:
+            - "!$test"
+            - "!${config-path}/{examples,failover}/**"
+            - "!${config-path}/internal/{etcdtest,member,tests,tools}/**"
+          deny:
+            - pkg: example.com/etcd/concurrency/failover
+            - pkg: example.com/etcd/concurrency/internal/member
+            - pkg: google.golang.org/grpc/balancer
     forbidigo:
       forbid:
         - pattern: \.Skip(f|Now)?$

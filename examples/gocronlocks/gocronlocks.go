@@ -5,6 +5,7 @@ package gocronlocks
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/go-co-op/gocron/v2"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -47,5 +48,5 @@ func (e *Elector) Run(ctx context.Context, client *clientv3.Client, identity str
 	return concurrency.RunLeader(ctx, client, concurrency.Name("leaders", "gocron"), identity, func(ctx context.Context) error {
 		<-ctx.Done()
 		return ctx.Err()
-	}, concurrency.WithTTL(10), concurrency.WithStatus(&e.status))
+	}, concurrency.WithTTL(10), concurrency.WithSafetyMargin(2*time.Second), concurrency.WithStatus(&e.status))
 }

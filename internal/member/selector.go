@@ -110,18 +110,18 @@ func (s *selector) supervise(ctx context.Context, st *stay, others []member) {
 		case <-ctx.Done():
 			return
 		}
-		failure, began := st.failure.Swap(nil), time.Now()
+		failure, slow, began := st.failure.Swap(nil), st.stalledAfter()/4, time.Now()
 		if to, ok := s.probe.quickerThan(ctx, st.conn, others); ok && s.move(ctx, to, true) {
 			return
 		}
 		took := time.Since(began)
-		if took > st.stalledAfter()/2 {
+		if took > slow {
 			slowUntil = time.Now()
 		}
 		if failure != nil && failure.After(slowUntil) {
 			// The member answers probes but fails requests. Perhaps all do, so each gets one try, and no
 			// request is sent twice.
-			limited, cancel := context.WithTimeout(ctx, probesInARow*st.stalledAfter()/2)
+			limited, cancel := context.WithTimeout(ctx, st.stalledAfter())
 			to, ok := s.probe.quickest(limited, notAvoided(others))
 			cancel()
 			if ok && s.move(ctx, to, false) {

@@ -84,7 +84,11 @@ type pending struct {
 // expect times the response to a request that is being sent.
 func (st *stay) expect() *pending {
 	p := st.expectSometime()
-	p.stalled = time.AfterFunc(st.stalledAfter(), func() { st.failed(retry.ErrNoAnswer, p.sent) })
+	p.stalled = time.AfterFunc(st.stalledAfter(), func() {
+		if time.Since(p.sent) > st.stalledAfter()/2 { // or else all responses have become slow meanwhile
+			st.failed(retry.ErrNoAnswer, p.sent)
+		}
+	})
 	return p
 }
 

@@ -22,6 +22,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/adapters/promlocks"
+	"example.com/etcd/concurrency/failover"
 )
 
 const shutdownTimeout = 10 * time.Second
@@ -31,7 +32,7 @@ type Env struct {
 	Client     *clientv3.Client
 	Listener   net.Listener
 	Identity   string                      // host name and process ID
-	Options    []concurrency.SessionOption // TTL, identity, logs and metrics
+	Options    []concurrency.SessionOption // TTL, safety margin, identity, logs and metrics
 	STMOptions []concurrency.STMOption     // logs and metrics
 }
 
@@ -50,7 +51,9 @@ func start(endpoints []string, listen string, run func(context.Context, Env) err
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints:   endpoints,
 		DialTimeout: 5 * time.Second,
-		// Without keepalives, the client goes on using the connection to an unresponsive member.
+		// Move away from a member that is frozen, slow, or cut off from the others.
+		DialOptions: failover.DialOptions(),
+		// Replace a connection that has died silently.
 		DialKeepAliveTime:    10 * time.Second,
 		DialKeepAliveTimeout: 5 * time.Second,
 	})
@@ -79,6 +82,7 @@ func start(endpoints []string, listen string, run func(context.Context, Env) err
 		Identity: identity,
 		Options: []concurrency.SessionOption{
 			concurrency.WithTTL(10),
+			concurrency.WithSafetyMargin(2 * time.Second), // for work to stop before another replica can begin
 			concurrency.WithIdentity(identity),
 			concurrency.WithTrace(logs),
 			concurrency.WithTrace(metrics),

@@ -1,0 +1,115 @@
+package failover_test
+
+import (
+	"context"
+	"crypto/ed25519"
+	"crypto/tls"
+	"crypto/x509"
+	"math/big"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.opentelemetry.io/contrib/instrumentation/google.golang.org/grpc/otelgrpc"
+	sdktrace "go.opentelemetry.io/otel/sdk/trace"
+	"go.opentelemetry.io/otel/sdk/trace/tracetest"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+)
+
+// withPassword enables authentication, and returns the configuration of a user who may use only "key".
+func withPassword(t *testing.T, c *cluster) func(*clientv3.Config) {
+	ctx, admin := t.Context(), c.direct
+	for _, name := range []string{"root", "user"} {
+		_, err := admin.UserAdd(ctx, name, "secret")
+		require.NoError(t, err)
+		_, err = admin.RoleAdd(ctx, name)
+		require.NoError(t, err)
+		_, err = admin.UserGrantRole(ctx, name, name)
+		require.NoError(t, err)
+	}
+	_, err := admin.RoleGrantPermission(ctx, "user", "key", "", clientv3.PermissionType(clientv3.PermReadWrite))
+	require.NoError(t, err)
+	_, err = admin.AuthEnable(ctx)
+	require.NoError(t, err)
+	return func(config *clientv3.Config) { config.Username, config.Password = "user", "secret" }
+}
+
+func TestPassword_ProbesNeedNoPermissionAndNoLogin(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client(withPassword(t, c))
+		c.inUse(client).set(frozen)
+		within(t, moveTime, get(client))
+		require.Zero(t, c.count("Authenticate"))
+		require.Empty(t, c.warnings.All())
+	})
+}
+
+func TestPassword_ExpiredToken(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client(withPassword(t, c))
+		bad := c.inUse(client)
+		time.Sleep(6 * time.Minute)
+		bad.set(frozen)
+		within(t, moveTime, get(client))
+		require.Equal(t, 1, c.count("Authenticate"))
+	})
+}
+
+func TestPassword_LoginMoves(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client(withPassword(t, c))
+		bad := c.inUse(client)
+		bad.set(frozen)
+		within(t, moveTime, func(ctx context.Context) error {
+			<-client.Watch(ctx, "key", clientv3.WithCreatedNotify()) // a new stream logs in first
+			return ctx.Err()
+		})
+		require.Equal(t, 1, bad.count("Authenticate"))
+	})
+}
+
+func TestTLS(t *testing.T) {
+	public, key, err := ed25519.GenerateKey(nil)
+	require.NoError(t, err)
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(1), DNSNames: []string{"member0", "member1", "member2"}, NotAfter: time.Now(),
+	}
+	der, err := x509.CreateCertificate(nil, template, template, public, key)
+	require.NoError(t, err)
+	cert, err := x509.ParseCertificate(der)
+	require.NoError(t, err)
+	roots := x509.NewCertPool()
+	roots.AddCert(cert)
+	certs := []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}
+	inVirtualTime(t, func(t *testing.T, c *cluster) { // whose clock begins in the year 2000
+		client := c.client(func(config *clientv3.Config) { config.TLS = &tls.Config{RootCAs: roots, Certificates: certs} })
+		c.inUse(client).set(frozen)
+		within(t, moveTime, get(client))
+	}, grpc.Creds(credentials.NewTLS(&tls.Config{Certificates: certs, ClientAuth: tls.RequireAnyClientCert})))
+}
+
+func TestInterceptorsAndTracesSeeNoProbes(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		var results []error
+		record := func(
+			ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+		) error {
+			err := invoke(ctx, method, req, resp, cc, opts...)
+			results = append(results, err)
+			return err
+		}
+		spans := tracetest.NewSpanRecorder()
+		traces := otelgrpc.WithTracerProvider(sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans)))
+		client := c.client(func(config *clientv3.Config) {
+			config.DialOptions = []grpc.DialOption{
+				grpc.WithChainUnaryInterceptor(record), grpc.WithStatsHandler(otelgrpc.NewClientHandler(traces)),
+			}
+		})
+		c.inUse(client).set(frozen)
+		within(t, moveTime, get(client))
+		require.Equal(t, []error{nil, nil}, results)
+		require.Len(t, spans.Ended(), 3, "the read that moved has one span for each member")
+	})
+}

@@ -1,0 +1,87 @@
+package member
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/balancer"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// using returns a selector that uses the first of the members.
+func using(t *testing.T, conns ...balancer.SubConn) *selector {
+	s := &selector{probe: timedProbe}
+	t.Cleanup(s.close)
+	s.setConnected(conns[:1])
+	s.setConnected(conns)
+	return s
+}
+
+func TestSelector_WhichResultsMakeItLeaveAMemberThatAnswersProbes(t *testing.T) {
+	deadline := status.Error(codes.DeadlineExceeded, "context deadline exceeded")
+	for name, test := range map[string]struct {
+		after time.Duration
+		err   error
+		moves bool
+	}{
+		"Late":          {900 * ms, nil, false},
+		"Stalled":       {1100 * ms, nil, true},
+		"Deadline":      {500 * ms, deadline, true},
+		"ShortDeadline": {ms, deadline, false},
+		"Canceled":      {500 * ms, status.Error(codes.Canceled, "context canceled"), false},
+		"Overloaded":    {ms, rpctypes.ErrGRPCRequestTooManyRequests, true},
+		"NoLeader":      {ms, rpctypes.ErrGRPCNoLeader, false},
+		"LeaderChanged": {ms, rpctypes.ErrGRPCLeaderChanged, false},
+		"Denied":        {ms, rpctypes.ErrGRPCPermissionDenied, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := using(t, &timedConn{latency: ms}, &timedConn{latency: ms})
+				st := s.current.Load()
+				response := st.expect()
+				time.Sleep(test.after)
+				response.end(test.err)
+				time.Sleep(time.Second)
+				require.Equal(t, test.moves, s.current.Load() != st)
+				require.Equal(t, test.moves, st.streams.ctx.Err() != nil)
+				require.NoError(t, st.requests.ctx.Err())
+			})
+		})
+	}
+}
+
+func TestSelector_BeginsAgainWhenAMemberConnects(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		first, second, healthy := &timedConn{latency: never}, &timedConn{latency: never}, &timedConn{latency: ms}
+		s := using(t, first, second)
+		st := s.current.Load()
+		st.suspect()
+		time.Sleep(time.Second)
+		s.setConnected([]balancer.SubConn{first, second, healthy})
+		time.Sleep(100 * ms)
+		require.Same(t, healthy, s.current.Load().conn)
+		require.Error(t, st.requests.ctx.Err())
+	})
+}
+
+func TestSelector_LostConnectionBreaksNothingOffAndAvoidsAFormerMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for range 20 {
+			frozen, quick, slow := &timedConn{latency: never}, &timedConn{latency: ms}, &timedConn{latency: 50 * ms}
+			s := using(t, frozen, quick, slow)
+			s.current.Load().suspect()
+			time.Sleep(time.Second)
+			st := s.current.Load()
+			require.Same(t, quick, st.conn)
+
+			s.setConnected([]balancer.SubConn{frozen, slow})
+			require.Same(t, slow, s.current.Load().conn)
+			require.NoError(t, st.requests.ctx.Err())
+			require.NoError(t, st.streams.ctx.Err())
+		}
+	})
+}
