@@ -23,8 +23,8 @@ func TestExamples(t *testing.T) {
 	paths, err := filepath.Glob(filepath.Join(root, "example*_test.go"))
 	require.NoError(t, err)
 	require.NotEmpty(t, paths)
-	for _, path := range paths {
-		t.Run(filepath.Base(path), func(t *testing.T) { runExamples(t, path) })
+	for _, path := range append(paths, filepath.Join(root, "failover", "example_test.go")) {
+		t.Run(strings.TrimPrefix(filepath.ToSlash(path), root+"/"), func(t *testing.T) { runExamples(t, path) })
 	}
 }
 
