@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+
+	"example.com/etcd/concurrency/internal/perclient"
 )
 
 // LeaderStatus tells the rest of a program what [RunLeader] knows; see [WithStatus]. Its methods
@@ -16,12 +18,12 @@ type LeaderStatus struct {
 }
 
 type leaderState struct {
-	running  bool
-	session  *Session        // nil between two campaigns
-	queued   bool            // the session has joined the election
-	failure  error           // why the last campaign or term ended
-	term     context.Context // the context of work; nil until the session leads
-	self     Leader          // this process at the start of its latest term
+	client   *perclient.State // nil unless RunLeader is running
+	session  *Session         // nil between two campaigns
+	queued   bool             // the session has joined the election
+	failure  error            // why the last campaign or term ended
+	term     context.Context  // the context of work; nil until the session leads
+	self     Leader           // this process at the start of its latest term
 	observed Leader
 }
 
@@ -46,8 +48,9 @@ func (s *LeaderStatus) Leading() bool { return s.load().leading() }
 // out of date in an outage.
 func (s *LeaderStatus) Leader() Leader {
 	state := s.load()
-	// The watch may lag behind the start and the end of this process's own term.
-	leading, observedSelf := state.leading(), state.observed.Rev == state.self.Rev
+	// The watch may lag behind the start and the end of this process's own term. The revision
+	// alone does not identify the term, because a store that was wiped counts from the beginning.
+	leading, observedSelf := state.leading(), state.observed.Rev == state.self.Rev && state.observed.Key == state.self.Key
 	switch {
 	case leading && !observedSelf:
 		return state.self
@@ -62,14 +65,14 @@ func (s *LeaderStatus) Leader() Leader {
 func (s *LeaderStatus) Health() error {
 	state := s.load()
 	switch {
-	case !state.running:
+	case state.client == nil:
 		return errNotRunning
 	case state.session != nil && state.queued:
 		return state.health()
 	case state.failure != nil:
-		return fmt.Errorf("%w: %w", errNotCandidate, state.failure)
+		return state.client.Conn.Explain(fmt.Errorf("%w: %w", errNotCandidate, state.failure))
 	}
-	return errNotCandidate
+	return state.client.Conn.Explain(errNotCandidate)
 }
 
 func (s leaderState) leading() bool { return s.term != nil && s.term.Err() == nil }
@@ -99,12 +102,12 @@ func (s *LeaderStatus) update(change func(*leaderState)) {
 	change(&s.state)
 }
 
-func (s *LeaderStatus) start() {
+func (s *LeaderStatus) start(client *perclient.State) {
 	s.update(func(state *leaderState) {
-		if state.running {
+		if state.client != nil {
 			panic("concurrency: RunLeader: the LeaderStatus is in use by another call")
 		}
-		state.running = true
+		state.client = client
 	})
 }
 
