@@ -2,11 +2,14 @@ package keepalive
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	v3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"example.com/etcd/concurrency/internal/retry"
 )
@@ -37,6 +40,7 @@ type Renewal struct {
 
 	// The fields below are guarded by the mutex of all.
 	due        time.Time
+	followUp   time.Time // when a follow-up is due, see [Renewals.sendFollowUp]; zero if none is
 	proven     time.Time // when the newest answered renewal was sent
 	lastAnswer time.Time // when the last answer was received
 	pending    time.Time // when the newest renewal was sent; zero if it was answered or has failed
@@ -67,6 +71,7 @@ func (k *Renewal) Start(due time.Time) {
 	}
 	// The servers have just answered the question for the lease.
 	k.lastAnswer = k.due.Add(-k.Interval)
+	k.proven = k.lastAnswer
 	r.kept[k] = struct{}{}
 	r.schedule(k.due)
 }
@@ -132,28 +137,47 @@ func (k *Renewal) step(now time.Time) time.Duration {
 	return k.Interval / 2
 }
 
-// sends records that a renewal is sent. If the previous one is still pending, it has failed.
+// late reports whether at the given time no more than a third of the session's life will be left.
+func (k *Renewal) late(at time.Time) bool { return at.Sub(k.proven) >= 2*k.Interval }
+
+// sends records that a renewal is sent. If the previous one is still pending, it has failed, unless a
+// follow-up has extended the session meanwhile.
 func (k *Renewal) sends(now time.Time) {
-	k.fails(k.pending, retry.ErrNoAnswer)
+	if k.late(now.Add(k.Interval / 3)) { // each of the last two renewals may have been sent early
+		k.fails(k.pending, retry.ErrNoAnswer)
+	}
 	k.pending = now
 }
 
 // fails reports that the renewal that was sent at the given time has failed, once, and only if it is the
-// newest.
+// newest. An error that is routine is reported only if the session is in danger.
 func (k *Renewal) fails(sent time.Time, err error) {
 	if k.over || sent.IsZero() || !sent.Equal(k.pending) {
 		return
 	}
 	k.pending = time.Time{}
 	k.all.client.Redial()
-	if k.Failed != nil {
+	if k.Failed != nil && (!routine(err) || k.late(time.Now())) {
 		k.Failed(err)
 	}
 }
 
+// routine reports whether err also ends streams in a healthy deployment. A server checks each renewal
+// against the token with which its stream was opened, which expires sooner or later. And package
+// failover breaks streams off when it moves to another member.
+func routine(err error) bool {
+	s := status.Convert(err)
+	return retry.TokenRejected(err) || s.Code() == codes.Unavailable && strings.HasPrefix(s.Message(), "concurrency: ")
+}
+
 // succeeds records that the renewal that was sent at the given time was answered.
 func (k *Renewal) succeeds(sent time.Time) {
+	k.lastAnswer = time.Now()
+	if sent.After(k.proven) {
+		k.proven = sent
+	}
+	k.all.setLastError(nil)
 	if !sent.Before(k.pending) {
-		k.pending = time.Time{}
+		k.pending, k.followUp = time.Time{}, time.Time{}
 	}
 }

@@ -18,9 +18,11 @@ type stream struct {
 	wake   chan struct{} // has a token if there is something to send
 
 	// The fields below are guarded by the mutex of the Renewals.
-	connected bool                     // false while it waits for a connection
-	unsent    []sending                // in the order in which they will be sent
-	owed      map[v3.LeaseID][]sending // without an answer, unsent ones included, the oldest first
+	connected  bool                     // false while it waits for a connection
+	unsent     []sending                // in the order in which they will be sent
+	owed       map[v3.LeaseID][]sending // without an answer, unsent ones included, the oldest first
+	lastAnswer time.Time                // when the last answer was received
+	newest     int                      // the highest number of a renewal that was answered
 }
 
 // sending is one renewal of a lease.
@@ -79,6 +81,14 @@ func (s *stream) remove(x sending) {
 // because leases are renewed up to a tenth of an interval early, see [Renewal.soon].
 func (s *stream) owes(id v3.LeaseID, span time.Duration, now time.Time) bool {
 	return len(s.owed[id]) > 0 && !s.owed[id][0].at.After(now.Add(-span*9/10))
+}
+
+// takesFollowUp reports whether the stream owes one answer for the lease, and has not been busy with other
+// renewals since that was sent. A member that works through a backlog would only get further behind. A
+// proxy has no backlog, however many answers it sends.
+func (s *stream) takesFollowUp(id v3.LeaseID, proxied bool) bool {
+	owed := s.owed[id]
+	return s.connected && len(owed) == 1 && (proxied || !s.lastAnswer.After(owed[0].at))
 }
 
 // owesAlone reports whether the stream owes an answer that would extend a session and that other doesn't owe,

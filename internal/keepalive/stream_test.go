@@ -313,3 +313,15 @@ func TestPausesAfterFailuresGrow(t *testing.T) {
 		}
 	}
 }
+
+func TestFollowUpsSpareAMemberWithABacklog(t *testing.T) {
+	k := kept(1)
+	s := streamOf(k, 1)
+	require.True(t, s.takesFollowUp(1, false))
+	require.False(t, s.takesFollowUp(2, false), "nothing is owed")
+	s.lastAnswer = at(1.4)
+	require.False(t, s.takesFollowUp(1, false))
+	require.True(t, s.takesFollowUp(1, true))
+	send(k, at(1.5), s)
+	require.False(t, s.takesFollowUp(1, true), "one is enough")
+}
