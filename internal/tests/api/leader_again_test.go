@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
@@ -139,6 +140,44 @@ func TestRunLeader_OutlastsAClusterWithoutAQuorum(t *testing.T) {
 				close(reported)
 			}
 		}))
+		require.Equal(t, errWork, err)
+	})
+}
+
+// etcd gives each lease a new TTL when it comes back.
+func TestRunLeader_LeadsAtOnceAfterALongOutage(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, _ := remote(b)
+		other, _ := b.Client("other")
+		first, stopFirst := runWithStatus(t, c, "first")
+		defer stopFirst()
+		second, stopSecond := runWithStatus(t, other, "second")
+		defer stopSecond()
+		for range 2 {
+			b.Server().Stop()
+			b.Sleep(time.Minute)
+			require.False(t, first.Leading() || second.Leading())
+			require.NoError(t, b.Server().Start())
+			b.Sleep(2 * time.Second)
+			require.NotEqual(t, first.Leading(), second.Leading())
+			require.Len(t, etcdtest.Keys(t, c, "job/"), 2)
+		}
+	})
+}
+
+func TestRunLeader_RevokesOnlyAfterTheWorkHasReturned(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, network := remote(b)
+		other, _ := b.Client("other")
+		err := concurrency.RunLeader(t.Context(), c, "job", "v", func(ctx context.Context, e *concurrency.Election) error {
+			network.Stall(11 * time.Second)
+			<-ctx.Done()
+			b.Sleep(10 * time.Second)
+			require.True(t, lives(t, other, e.Session().Lease()), "the margin is for the work to stop")
+			return errWork
+		}, concurrency.WithTTL(30), concurrency.WithSafetyMargin(20*time.Second))
 		require.Equal(t, errWork, err)
 	})
 }
