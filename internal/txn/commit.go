@@ -74,14 +74,18 @@ func (a *Attempt) checkLimit(c compiled) error {
 		len(c.then), len(c.cmps)-guards, guards, limit, rpctypes.ErrTooManyOps)
 }
 
-// send sends the transaction: once if it writes, otherwise until it is answered.
+// send sends the transaction until it gets a response. One that writes is sent again only if a member
+// has refused it unseen, see [retry.Write].
 func (a *Attempt) send(c compiled) (*v3.TxnResponse, error) {
-	if len(a.writes) == 0 {
-		return ask(a, maxFailures, func(ctx context.Context, kv v3.KV) (*v3.TxnResponse, error) {
-			return kv.Txn(ctx).If(c.cmps...).Then(c.then...).Else(c.els...).Commit()
-		})
+	commit := func(ctx context.Context, kv v3.KV) (*v3.TxnResponse, error) {
+		return kv.Txn(ctx).If(c.cmps...).Then(c.then...).Else(c.els...).Commit()
 	}
-	resp, err := a.client.Txn(a.options.Ctx).If(c.cmps...).Then(c.then...).Else(c.els...).Commit()
+	if len(a.writes) == 0 {
+		return ask(a, maxFailures, commit)
+	}
+	resp, err := retry.Write(a.options.Ctx, a.options.Conn, func(ctx context.Context) (*v3.TxnResponse, error) {
+		return commit(ctx, a.options.Conn.KV())
+	})
 	if err == nil || retry.Answered(err) || errors.Is(err, rpctypes.ErrNoSpace) && a.nothingWritten() {
 		return resp, err
 	}

@@ -1,0 +1,58 @@
+package api_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+)
+
+// interceptedSTMTest runs a test in virtual time, with a client whose KV is not wrapped.
+func interceptedSTMTest(t *testing.T, test func(t *testing.T, c *clientv3.Client, f *fault.Faults)) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		f, opts := fault.Intercept()
+		c, _ := b.Client("client", opts...)
+		test(b.T(), c, f)
+	})
+}
+
+func TestSTM_CommitIsRepeatedOnlyAfterARefusal(t *testing.T) {
+	t.Parallel()
+	interceptedSTMTest(t, func(t *testing.T, c *clientv3.Client, f *fault.Faults) {
+		f.Refuse(fault.Txn, 2, codes.Unavailable, rpctypes.ErrNoLeader.Error())
+		_, err := concurrency.NewSTM(c, write([]string{"x"}))
+		require.NoError(t, err)
+		require.EqualValues(t, 1, etcdtest.Keys(t, c, "x")[0].Version)
+
+		for _, lost := range []error{nil, rpctypes.ErrGRPCLeaderChanged, rpctypes.ErrGRPCTimeoutDueToLeaderFail} {
+			f.Reset()
+			f.LoseAnswer(fault.Txn, 1, lost)
+			_, err = concurrency.NewSTM(c, write([]string{"x"}))
+			require.ErrorIs(t, err, concurrency.ErrCommitUnknown)
+			require.Equal(t, 1, f.Count(fault.Txn))
+		}
+	})
+}
+
+func TestSTM_ReadWaitsForALeader(t *testing.T) {
+	t.Parallel()
+	interceptedSTMTest(t, func(t *testing.T, c *clientv3.Client, f *fault.Faults) {
+		f.Refuse(fault.Get, 10_000, codes.Unavailable, rpctypes.ErrNoLeader.Error())
+		givesUpAfter := func(opts ...concurrency.STMOption) time.Duration {
+			began := time.Now()
+			_, err := concurrency.NewSTM(c, func(stm concurrency.STM) error { stm.Get("x"); return nil }, opts...)
+			require.Equal(t, rpctypes.ErrNoLeader, err)
+			return time.Since(began)
+		}
+		require.InDelta(t, 120, givesUpAfter().Seconds(), 30)
+		require.InDelta(t, 10, givesUpAfter(concurrency.WithAbortContext(clientv3.WithRequireLeader(t.Context()))).Seconds(), 4)
+	})
+}
