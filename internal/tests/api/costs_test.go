@@ -119,8 +119,8 @@ var sessionCosts = []operationCost{
 		time.Sleep(l.session.TTL())
 		require.NoError(t, l.session.Health())
 	}},
-	// Most of this checks that the watch still works, and is shared by all locks of a client.
-	{"DoForOneTTL", kindsNamed("Mutex", "Locks"), traffic{requests: 20, watches: 15, events: 1, streams: 2, logins: 2}, doFor(time.Minute)},
+	// Most of these are renewals and audits, which all locks of a client share.
+	{"DoForOneTTL", kindsNamed("Mutex", "Locks"), traffic{requests: 8, watches: 1, events: 1, streams: 2, logins: 2}, doFor(time.Minute)},
 	{"NewLocks+Close", nil, traffic{}, func(t *testing.T, l *lockTest, _ holder) {
 		require.NoError(t, concurrency.NewLocks(l.client).Close(t.Context()))
 	}},
@@ -302,9 +302,9 @@ func (op operationCost) check(t *testing.T, k lockKind) {
 		time.Sleep(2 * time.Second) // work in the background counts too
 		got := meter.take()
 		t.Logf("%d runs: %+v", costRuns, got)
-		checks := min(op.limit.watches, 1) // a client that watches checks its stream every few seconds
-		assert.LessOrEqual(t, got.requests, costRuns*op.limit.requests+checks, "requests")
-		assert.LessOrEqual(t, got.watches, costRuns*op.limit.watches+checks, "watches")
+		audits := min(op.limit.watches, 1)
+		assert.LessOrEqual(t, got.requests, costRuns*op.limit.requests+audits, "requests")
+		assert.LessOrEqual(t, got.watches, costRuns*op.limit.watches, "watches")
 		assert.LessOrEqual(t, got.events, costRuns*op.limit.events, "events")
 		assert.LessOrEqual(t, got.streams, op.limit.streams, "streams")
 		assert.LessOrEqual(t, got.logins, op.limit.logins, "logins")

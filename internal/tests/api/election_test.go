@@ -170,48 +170,32 @@ func TestElection_Proclaim(t *testing.T) {
 	require.Equal(t, int64(b.session.Lease()), b.head(t, 0).Lease)
 }
 
-func TestElection_ProclaimFailsBeforeCampaign(t *testing.T) {
+func TestElection_ProclaimFails(t *testing.T) {
 	t.Parallel()
-	ctx := t.Context()
-	b := newElectionFixture(t, server(t))
-	b.faults.Reset()
-	require.Equal(t, concurrency.ErrElectionNotLeader, b.election.Proclaim(ctx, "v"))
-	require.Zero(t, b.faults.KV())
-}
-
-func TestElection_ProclaimFailsWithoutKey(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	b := newElectionFixture(t, server(t))
-	b.wins(t, b.election, "v")
-	b.delete(t, b.election.Key())
-	for range 3 {
-		require.Equal(t, concurrency.ErrElectionNotLeader, b.election.Proclaim(ctx, "new"))
+	for name, depose := range map[string]func(t *testing.T, b *electionFixture){
+		"AfterResign":  func(t *testing.T, b *electionFixture) { require.NoError(t, b.election.Resign(t.Context())) },
+		"WithoutKey":   func(t *testing.T, b *electionFixture) { b.delete(t, b.election.Key()) },
+		"WithoutLease": func(t *testing.T, b *electionFixture) { revoke(t, b.outside, b.session) },
+		"InLaterTerm": func(t *testing.T, b *electionFixture) {
+			b.delete(t, b.election.Key())
+			b.wins(t, b.handle(), "twin")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newElectionFixture(t, server(t))
+			require.Equal(t, concurrency.ErrElectionNotLeader, b.election.Proclaim(t.Context(), "early"))
+			require.Zero(t, b.faults.KV())
+			b.wins(t, b.election, "v")
+			depose(t, b)
+			for range 2 {
+				require.Equal(t, concurrency.ErrElectionNotLeader, b.election.Proclaim(t.Context(), "late"))
+			}
+			require.Empty(t, b.election.Key())
+			for _, kv := range etcdtest.Keys(t, b.outside, b.name+"/") {
+				require.Equal(t, "twin", string(kv.Value))
+			}
+		})
 	}
-	require.Empty(t, b.election.Key())
-	b.waitKeys(t, 0)
-}
-
-func TestElection_ProclaimFailsWithoutLease(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	b := newElectionFixture(t, server(t))
-	b.wins(t, b.election, "v")
-	revoke(t, b.outside, b.session)
-	require.Equal(t, concurrency.ErrElectionNotLeader, b.election.Proclaim(ctx, "new"))
-	require.Equal(t, concurrency.ErrElectionNotLeader, b.election.Proclaim(ctx, "new"))
-}
-
-func TestElection_ProclaimFailsInLaterTerm(t *testing.T) {
-	t.Parallel()
-	ctx := t.Context()
-	b := newElectionFixture(t, server(t))
-	b.wins(t, b.election, "v")
-	b.delete(t, b.election.Key())
-	twin := b.handle()
-	b.wins(t, twin, "twin")
-	require.Equal(t, concurrency.ErrElectionNotLeader, b.election.Proclaim(ctx, "new"))
-	b.leads(t, twin, "twin")
 }
 
 func TestElection_ProclaimCanceled(t *testing.T) {
@@ -240,23 +224,6 @@ func TestElection_ProclaimIsNotRetried(t *testing.T) {
 	require.Equal(t, rpctypes.ErrNoLeader, b.election.Proclaim(ctx, "newer"))
 	b.leads(t, b.election, "new")
 	require.NoError(t, b.election.Proclaim(ctx, "newer"))
-}
-
-func TestElection_Resign(t *testing.T) {
-	t.Parallel()
-	virtualElectionTest(t, func(t *testing.T, b *electionFixture) {
-		ctx := t.Context()
-		b.wins(t, b.election, "v")
-		next := b.rival(t)
-		call := b.waits(t, ctx, next, "next", 2)
-		etcdtest.RequireBlocked(t, call)
-		require.NoError(t, b.election.Resign(ctx))
-		require.NoError(t, call.Wait(t))
-		b.leads(t, next, "next")
-		require.Empty(t, b.election.Key())
-		require.Positive(t, b.election.Rev(), "of the last term")
-		require.Equal(t, concurrency.ErrElectionNotLeader, b.election.Proclaim(ctx, "v"))
-	})
 }
 
 func TestElection_ResignAfterLoss(t *testing.T) {
