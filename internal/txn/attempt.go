@@ -51,8 +51,8 @@ type retryState struct {
 }
 
 // snapshot is a part of the store at one revision. The first read of an attempt sets the revision, unless the
-// attempt starts with a snapshot: the response to a commit that conflicted, or the result of
-// another transaction of this client.
+// attempt starts with a snapshot: the response to a commit that conflicted, the events of a watch, or the
+// result of another transaction of this client.
 type snapshot struct {
 	header *pb.ResponseHeader // nil: nothing was read yet
 	known  cache

@@ -49,9 +49,10 @@ type waiter struct {
 	rev     int64 // up to which nothing has changed; 0: unknown
 }
 
-// wait waits until something that the attempt has read has changed. It returns an error if the abort
-// context or the client ends, or if etcd refuses to compare the keys.
-func (a *Attempt) wait() error {
+// wait waits until something that the attempt has read has changed. It prepares the state of the next
+// attempt. It returns an error if the abort context or the client ends, or if etcd refuses to compare the
+// keys.
+func (a *Attempt) wait() (err error) {
 	begin := time.Now()
 	ctx, cancel := a.untilEnded()
 	defer cancel()
@@ -64,24 +65,24 @@ func (a *Attempt) wait() error {
 		w.watched = append(w.watched, query{Interval: s.Interval})
 	}
 	w.watched = append(w.watched, a.singleKeys()...)
-	err := w.change(ctx)
-	a.snapshot, a.blocked = snapshot{}, time.Since(begin)
+	a.snapshot, err = w.change(ctx)
+	a.blocked = time.Since(begin)
 	return err
 }
 
-// change returns when something has changed.
-func (w *waiter) change(ctx context.Context) error {
+// change returns when something has changed. If the events show what exactly, it returns the new state.
+func (w *waiter) change(ctx context.Context) (snapshot, error) {
 	watcher := w.watch(ctx)
 	defer watcher.Stop()
 	watcher.Expect(w.facts()...)
 	for {
 		select {
 		case resp := <-watcher.Events():
-			if changed, err := w.handle(resp); changed || err != nil {
-				return err
+			if next, changed, err := w.handle(resp); changed || err != nil {
+				return next, err
 			}
 		case <-ctx.Done():
-			return w.ended()
+			return snapshot{}, w.ended()
 		}
 	}
 }
@@ -109,18 +110,23 @@ func (w *waiter) facts() (facts []watch.Fact) {
 }
 
 // handle reports whether the response of a watch shows a change.
-func (w *waiter) handle(resp v3.WatchResponse) (changed bool, err error) {
+func (w *waiter) handle(resp v3.WatchResponse) (next snapshot, changed bool, err error) {
 	if n := len(resp.Events); n > 0 {
 		// A watch on a member that lags behind delivers events that were already visible to the reads.
-		return resp.Events[n-1].Kv.ModRevision > w.rev, nil
+		last := resp.Events[n-1].Kv.ModRevision
+		if last <= w.rev {
+			return snapshot{}, false, nil
+		}
+		return w.apply(resp, last), true, nil
 	}
 	if watch.Contradicted(resp) {
-		return true, nil
+		return snapshot{}, true, nil
 	}
 	if !watch.Missed(resp, w.rev) {
-		return false, nil
+		return snapshot{}, false, nil
 	}
-	return w.compare()
+	changed, err = w.compare()
+	return snapshot{}, changed, err
 }
 
 // compare asks whether anything has changed since it was read. Otherwise it sets rev. Events that are newer
@@ -150,4 +156,26 @@ func (w *waiter) compare() (changed bool, err error) {
 	}
 	w.rev = rev
 	return false, nil
+}
+
+// apply returns the read set with the events applied to it, so that the next attempt need not read. With
+// several watches there is no common revision, and it returns nothing.
+func (w *waiter) apply(resp v3.WatchResponse, last int64) snapshot {
+	if len(w.watched) > 1 || !w.options.Level.Snapshot {
+		return snapshot{}
+	}
+	known := w.reads.clone()
+	for i := range known.spans {
+		known.spans[i].rev = last
+	}
+	for _, ev := range resp.Events {
+		switch {
+		case ev.Kv.ModRevision <= w.rev:
+		case ev.Type == v3.EventTypeDelete:
+			known.set(string(ev.Kv.Key), nil)
+		default:
+			known.set(string(ev.Kv.Key), ev.Kv)
+		}
+	}
+	return snapshot{watch.HeaderOf(resp, last), known}
 }

@@ -88,13 +88,27 @@ func (silentWatcher) Watch(ctx context.Context, _ string, _ ...v3.OpOption) v3.W
 	return events
 }
 
-// A member that lags behind delivers events that were read already.
-func TestOnlyNewEventsEndAWait(t *testing.T) {
-	put := v3.WatchResponse{Events: []*v3.Event{{Kv: &mvccpb.KeyValue{ModRevision: 9}}}}
-	for read, want := range map[int64]bool{8: true, 9: false} {
-		changed, err := (&waiter{rev: read}).handle(put)
+// Each of two watches delivers what has happened to its own part. The other part may have changed before.
+func TestEventsOfOneOfSeveralWatchesAreNoSnapshot(t *testing.T) {
+	put := &v3.Event{Kv: &mvccpb.KeyValue{Key: []byte("a"), ModRevision: 9}}
+	resp := v3.WatchResponse{Header: &pb.ResponseHeader{Revision: 9}, Events: []*v3.Event{put}}
+	for n, whole := range map[int]bool{1: true, 2: false} {
+		a := &Attempt{options: Options{Level: Serializable}, reads: newCache()}
+		a.reads.insert(span{Interval{"", unbounded}, 5, nil})
+		w := &waiter{Attempt: a, watched: make([]query, n), rev: 5}
+		next, changed, err := w.handle(resp)
 		require.NoError(t, err)
-		require.Equal(t, want, changed)
+		require.True(t, changed)
+		require.Equal(t, whole, next.header != nil)
+		if kv, known := next.known.get("a"); whole {
+			require.True(t, known)
+			require.EqualValues(t, 9, kv.ModRevision)
+			require.EqualValues(t, 9, next.header.Revision)
+		}
+		w.rev = 9
+		_, changed, err = w.handle(resp)
+		require.NoError(t, err)
+		require.False(t, changed, "a member that lags behind delivers what was read already")
 	}
 }
 

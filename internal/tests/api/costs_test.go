@@ -204,7 +204,7 @@ var transactionCosts = []operationCost{
 	})},
 	{
 		"STM.Retry", nil,
-		traffic{requests: 2, watches: 1, events: 1, streams: 1, logins: 1},
+		traffic{requests: 1, watches: 1, events: 1, streams: 1, logins: 1},
 		untilElected(func(_ context.Context, l *lockTest) error {
 			_, err := concurrency.NewSTM(l.client, func(s concurrency.STM) error {
 				if len(s.Range(l.name, clientv3.GetPrefixRangeEnd(l.name))) == 0 {
