@@ -79,8 +79,12 @@ type client struct {
 // disturb changes the conditions of a client again and again until ctx ends.
 func (c client) disturb(ctx context.Context) {
 	rnd, p := c.Rand("faults of "+c.Name), c.world.plan
-	if p.Step > 0 {
+	switch {
+	case p.Step > 0:
 		c.setTrip(p.Trips[0].draw(p.ShortestTTL(), rnd))
+		<-ctx.Done()
+	case p.Trip > 0:
+		c.setTrip(virtual.RoundTrip{Min: p.Trip, Max: p.Trip})
 		<-ctx.Done()
 	}
 	for {

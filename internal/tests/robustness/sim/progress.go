@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
@@ -34,21 +35,65 @@ var popularNames = []struct {
 	{"mixed-0", [2][]string{{"", "r", "r"}, {"", "r"}}},
 }
 
-// overask makes a world in which busy nodes ask for a lock three times as often as it can be had. Two nodes have
-// one caller each, so the queue is never short.
+// overask makes a world in which busy nodes ask for a lock three times as often as it can be had.
 func (p *Plan) overask(rnd *rand.Rand, _ workFunc) {
 	p.sustain(rnd, 3+rnd.IntN(8))
+	p.compete(rnd, p.ShortestTTL()/10)
+}
+
+// compete lets several nodes ask for one lock. Two of them have one caller each, so the queue is never short.
+func (p *Plan) compete(rnd *rand.Rand, hold time.Duration) {
 	p.Clients = 3 + rnd.IntN(3)
-	hold, lock := p.ShortestTTL()/10, pick(rnd, popularNames)
-	p.Length = min(p.Length, 300*hold)
+	turn, lock := hold+p.Trip, pick(rnd, popularNames)
+	p.Length, p.Window, p.Judge = min(p.Length, 300*turn), 60*turn, judgeShares
 	for node := range p.Clients {
 		d := workload.Demand{
-			Node: node, Name: lock.name, Kinds: lock.kinds[node%2], Hold: hold, Wait: 20 * hold, Metadata: rnd.IntN(3) == 0,
+			Node: node, Name: lock.name, Kinds: lock.kinds[node%2], Hold: hold, Wait: 20 * turn, Metadata: rnd.IntN(3) == 0,
 		}
 		if node == 0 || node > 2 {
-			d.Interval = hold / time.Duration(3*holders(d))
+			d.Interval = turn / time.Duration(3*holders(d))
 		}
 		p.Demands = append(p.Demands, d)
+	}
+}
+
+// slowDown makes a world in which every request takes longer than the second for which a caller of Locks waits
+// for a release. A hand-over still has to cost only one round trip, and readers must not wait for each other.
+func (p *Plan) slowDown(rnd *rand.Rand, _ workFunc) {
+	p.sustain(rnd, 10+rnd.IntN(10))
+	p.Trip, p.Trips = between(rnd, 1100*time.Millisecond, 2*time.Second), nil
+	hold := between(rnd, 10*time.Millisecond, 500*time.Millisecond)
+	switch turn := hold + p.Trip; rnd.IntN(4) {
+	case 0: // goroutines of one process take turns
+		p.Clients, p.Window, p.Judge = 1, 60*turn, judgeShares
+		p.Demands = slices.Repeat([]workload.Demand{{Name: "exclusive-0", Kinds: []string{""}, Hold: hold, Wait: 20 * turn}}, 4)
+	case 1: // many readers, and no writer
+		p.Clients, p.Length, p.Window, p.Judge = 1, min(p.Length, 90*time.Second), 10*p.Trip, judgeSuccesses
+		p.Demands = []workload.Demand{{Name: "readers-0", Kinds: []string{"r"}, Interval: p.Trip / 64, Hold: hold, Wait: 3 * p.Trip}}
+	default:
+		p.compete(rnd, hold)
+	}
+}
+
+// oneIn is how rare the rare kind is in a mixed overload.
+const oneIn = 8
+
+// mix makes a world in which readers and writers together ask for one lock twelve times in the time of a turn.
+// Either kind may be the rare one. Each node has a demand for the common kind, and then one for the rare kind.
+func (p *Plan) mix(rnd *rand.Rand, _ workFunc) {
+	const hold = 100 * time.Millisecond
+	p.sustain(rnd, 3+rnd.IntN(3))
+	p.Clients, p.Trip, p.Trips = 1+rnd.IntN(3), between(rnd, time.Millisecond, hold), nil
+	turn, kinds := hold+p.Trip, pick(rnd, [][]string{{"", "r"}, {"r", ""}})
+	p.Length, p.Window, p.Judge = min(p.Length, 600*turn+20*time.Second), 240*turn, judgeKinds
+	for node := range p.Clients {
+		rare := workload.Demand{
+			Node: node, Name: "mixed-0", Kinds: kinds[1:], Hold: hold, Wait: 12 * turn,
+			Interval: turn * time.Duration(oneIn*p.Clients) / 12,
+		}
+		common := rare
+		common.Kinds, common.Interval = kinds[:1], rare.Interval/(oneIn-1)
+		p.Demands = append(p.Demands, common, rare)
 	}
 }
 
@@ -65,6 +110,7 @@ func holders(d workload.Demand) int {
 func (p *Plan) rush(rnd *rand.Rand, _ workFunc) {
 	p.sustain(rnd, 10)
 	p.Clients, p.Capacity, p.Length = 1, 100, min(p.Length, 90*time.Second)
+	p.Window, p.Judge = 3*time.Second, judgeSuccesses
 	p.Demands = []workload.Demand{{Kinds: []string{""}, Interval: time.Second / 40, Wait: time.Second}}
 }
 
@@ -103,7 +149,7 @@ func checkProgress(r *workload.Run, ctx context.Context, rnd *rand.Rand) string 
 	if !workload.Pause(ctx, w.recovery+wait) {
 		return ""
 	}
-	before, window := r.Turns(), 3*wait
+	before, window := r.Turns(), w.plan.Window
 	if !workload.Pause(ctx, window) {
 		return ""
 	}
@@ -111,8 +157,8 @@ func checkProgress(r *workload.Run, ctx context.Context, rnd *rand.Rand) string 
 	for i := range turns {
 		turns[i] -= before[i]
 	}
-	w.T().Logf("turns %v after %s", turns, w.interruption)
-	if complaint := judgeTurns(w.plan.Demands, turns, window); complaint != "" {
+	w.T().Logf("turns %v in %v after %s", turns, window, w.interruption)
+	if complaint := w.plan.Judge(w.plan, turns); complaint != "" {
 		r.Violate("progress", "%s in %v, after %s; the turns were %v of %+v",
 			complaint, window, cmp.Or(w.interruption, "the start"), turns, w.plan.Demands)
 	}
@@ -125,24 +171,42 @@ func checkProgress(r *workload.Run, ctx context.Context, rnd *rand.Rand) string 
 	return i.name
 }
 
-// judgeTurns returns what is wrong with the turns that the demands for one lock have got in a window, or "". Together they
-// must use half of the lock's time, and each must get half of an equal share. Nearly all new names must be locked.
-func judgeTurns(demands []workload.Demand, turns []int, window time.Duration) string {
+// possibleTurns returns how often the lock can change hands in a window. Each time takes a round trip.
+func (p Plan) possibleTurns() int { return int(p.Window / (p.Demands[0].Hold + p.Trip)) }
+
+// judgeShares requires that the demands for one lock use half of its time, and that each gets half of an equal share.
+func judgeShares(p Plan, turns []int) string {
 	total := 0
-	for i, d := range demands {
-		var least int
-		if d.Name == "" {
-			least = int(window/d.Interval) * 3 / 4
-		} else {
-			least = int(window/d.Hold) / (2 * len(demands))
-		}
-		if total += turns[i]; turns[i] < least {
+	for i, d := range p.Demands {
+		if least := p.possibleTurns() / (2 * len(p.Demands)); turns[i] < least {
 			return fmt.Sprintf("client %d got %d turns instead of at least %d", d.Node, turns[i], least)
 		}
+		total += turns[i]
 	}
-	if d := demands[0]; d.Name != "" {
-		if least := int(window/d.Hold) * holders(d) / 2; total < least {
-			return fmt.Sprintf("all clients got %d turns instead of at least %d", total, least)
+	if least := p.possibleTurns() * holders(p.Demands[0]) / 2; total < least {
+		return fmt.Sprintf("all clients got %d turns instead of at least %d", total, least)
+	}
+	return ""
+}
+
+// judgeSuccesses requires that three quarters of the calls succeed, none of which excludes another.
+func judgeSuccesses(p Plan, turns []int) string {
+	if least := int(p.Window/p.Demands[0].Interval) * 3 / 4; turns[0] < least {
+		return fmt.Sprintf("%d calls succeeded instead of at least %d", turns[0], least)
+	}
+	return ""
+}
+
+// judgeKinds requires that the common kind of a mixed overload gets a quarter of the possible turns, and the
+// rare kind a fifth of its share of them. That is little, because the order of the calls is random.
+func judgeKinds(p Plan, turns []int) string {
+	var got [2]int
+	for i, n := range turns {
+		got[i%2] += n
+	}
+	for i, least := range []int{p.possibleTurns() / 4, p.possibleTurns() / (5 * oneIn)} {
+		if got[i] < least {
+			return fmt.Sprintf("calls of kind %q got %d turns instead of at least %d", p.Demands[i].Kinds[0], got[i], least)
 		}
 	}
 	return ""
