@@ -5,11 +5,12 @@ import (
 	"time"
 )
 
-// clock keeps the deadline of a session, which lies the margin before the earliest expiry of its
-// lease. The servers count the TTL from a later moment than extend does, so the lease lives at
-// least as long if all clocks run at about the same rate.
+// clock keeps the deadline of a session: the time at which the last confirmed renewal was sent, plus the
+// TTL, minus the margin. The servers count the TTL from the arrival of that renewal, which is later. So the
+// lease outlives the deadline, provided that all clocks run at about the same rate.
 type clock struct {
-	ttl, margin time.Duration // ttl as granted
+	ttl    time.Duration // as granted
+	margin time.Duration
 
 	mu       sync.Mutex // guards the fields below
 	deadline time.Time

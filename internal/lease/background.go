@@ -1,0 +1,65 @@
+package lease
+
+import (
+	"context"
+	"sync"
+
+	"example.com/etcd/concurrency/internal/contexts"
+)
+
+// background is the work that [Lease.Go] has started.
+type background struct {
+	running sync.WaitGroup
+	closed  bool            // no more work may start
+	ctx     context.Context // canceled by Close; nil until there is work
+	cancel  context.CancelFunc
+}
+
+// Go runs work on a goroutine for which [Lease.Close] waits, and closes the channel when
+// work has returned. After Close it only closes the channel.
+//
+// The context of work is canceled only when the session or the client is closed, because keys that
+// are left behind block others for as long as the lease lives.
+func (l *Lease) Go(work func(ctx context.Context)) <-chan struct{} {
+	done := make(chan struct{})
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.background.closed {
+		close(done)
+		return done
+	}
+	if l.background.ctx == nil {
+		l.background.ctx, l.background.cancel = context.WithCancel(context.Background())
+	}
+	l.background.running.Go(func() {
+		defer close(done)
+		l.BeginUse()
+		defer l.EndUse()
+		ctx, cancel := contexts.Join(l.client.Ctx(), l.background.ctx)
+		defer cancel()
+		work(ctx)
+	})
+	return done
+}
+
+// BeginUse records a user of the lease: the open session, a call of a lock, or background work. While
+// there is one, closing the client ends the session at once.
+//
+// For that, the client's context has to refer to the Lease. Without a user it doesn't, so the Lease can be
+// collected: etcd's own services open a session for each request, orphan it and forget it.
+func (l *Lease) BeginUse() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.users++; l.users == 1 {
+		l.detach = context.AfterFunc(l.client.Ctx(), func() { l.end(clientClosed) })
+	}
+}
+
+// EndUse undoes one call of BeginUse.
+func (l *Lease) EndUse() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.users--; l.users == 0 {
+		l.detach()
+	}
+}

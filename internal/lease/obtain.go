@@ -1,0 +1,113 @@
+package lease
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	v3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/retry"
+)
+
+// leaseStatus is what a server has reported about a lease.
+type leaseStatus struct {
+	id     v3.LeaseID
+	ttl    time.Duration // as granted
+	expiry time.Time     // the lease lives until then, or longer
+
+	fromDouble bool // see [testDouble]
+}
+
+// grant requests a new lease with the TTL in seconds.
+func (l *Lease) grant(ctx context.Context, ttl int64, caller *retry.Caller) (got leaseStatus, err error) {
+	// The server chooses the ID. If all retries asked for the same one, a delayed request could revive
+	// the lease after it was revoked. The leases of the other requests have no keys, and expire.
+	send := func(ctx context.Context) (leaseStatus, error) {
+		sent := time.Now()
+		resp, err := l.shared.Conn.Lease().Grant(ctx, ttl)
+		if err != nil {
+			return leaseStatus{}, err
+		}
+		granted := seconds(cmp.Or(resp.TTL, ttl)) // a test double may leave it out
+		return leaseStatus{
+			id: resp.ID, ttl: granted, expiry: sent.Add(granted), fromDouble: l.isDouble(resp.ResponseHeader),
+		}, nil
+	}
+	if l.shared.Conn.LeaseService() != nil {
+		got, err = retry.Call(ctx, caller, send)
+	} else { // the program's own implementation decides about retries
+		l.shared.Conn.Connect()
+		got, err = retry.Read(ctx, l.shared.Conn, send)
+	}
+	l.id = got.id
+	if err == nil && ctx.Err() != nil {
+		l.revokeUnused()
+		err = ctx.Err()
+	}
+	return got, err
+}
+
+// adopt requests the status of an existing lease.
+func (l *Lease) adopt(ctx context.Context, caller *retry.Caller) (leaseStatus, error) {
+	got, err := retry.Call(ctx, caller, l.timeToLive)
+	if err == nil && l.clock.margin >= got.ttl {
+		err = marginError(l.clock.margin, got.ttl)
+	}
+	return got, err
+}
+
+// currentRevision returns a revision of the store that is at least that of the newest key on the lease.
+// The header of TimeToLive is not enough, because the member may not have applied the newest writes
+// yet. The nested transaction is empty, so it changes nothing and needs no permission, but goes
+// through the log like a write.
+func (l *Lease) currentRevision(ctx context.Context, caller *retry.Caller) (int64, error) {
+	resp, err := retry.Call(ctx, caller, func(ctx context.Context) (*v3.TxnResponse, error) {
+		return l.shared.Conn.KV().Txn(ctx).Then(v3.OpTxn(nil, nil, nil)).Commit()
+	})
+	if err != nil {
+		return 0, err
+	}
+	return resp.Header.GetRevision(), nil
+}
+
+// timeToLive requests the status of the lease once. The server rounds the remaining time down to seconds.
+func (l *Lease) timeToLive(ctx context.Context) (leaseStatus, error) {
+	sent := time.Now()
+	send := func() (*v3.LeaseTimeToLiveResponse, error) { return l.shared.Conn.Lease().TimeToLive(ctx, l.id) }
+	var resp *v3.LeaseTimeToLiveResponse
+	var err error
+	if l.shared.Conn.LeaseReplaced() {
+		resp, err = callOptional(send)
+		empty := err == nil && l.isDouble(resp.ResponseHeader) && resp.TTL == 0 && resp.GrantedTTL == 0
+		if empty || errors.Is(err, errors.ErrUnsupported) {
+			// Nothing is known about the expiry until the first renewal.
+			return leaseStatus{id: l.id, ttl: l.clock.ttl, expiry: sent, fromDouble: true}, nil
+		}
+	} else {
+		resp, err = send()
+	}
+	if err != nil {
+		return leaseStatus{}, err
+	}
+	ttl, left := seconds(resp.GrantedTTL), seconds(resp.TTL)
+	switch {
+	case left < 0:
+		return leaseStatus{}, rpctypes.ErrLeaseNotFound
+	case left > ttl:
+		// A member that is losing the leadership may report 292 years. Only a renewal tells how long it is.
+		left = 0
+	}
+	return leaseStatus{id: l.id, ttl: ttl, expiry: sent.Add(left), fromDouble: l.isDouble(resp.ResponseHeader)}, nil
+}
+
+// revokeUnused revokes a new lease after its session has failed to open. Errors don't matter, because the
+// lease has no keys and expires.
+func (l *Lease) revokeUnused() {
+	// The caller's context may have ended.
+	ctx, cancel := context.WithTimeout(l.client.Ctx(), time.Second)
+	defer cancel()
+	_, _ = l.client.Revoke(v3.WithRequireLeader(ctx), l.id)
+}
