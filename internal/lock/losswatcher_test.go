@@ -12,7 +12,7 @@ import (
 
 // A goroutine looks at a context after another handle has released the ticket, but before anybody
 // has canceled the context.
-func TestOwnershipContextsLookAtTheGrant(t *testing.T) {
+func TestLossWatcher_ErrLooksAtTheTicket(t *testing.T) {
 	l, err := lease.Open(t.Context(), etcdtest.New(t).Client(t), lease.Config{TTL: 60, Ctx: t.Context()})
 	require.NoError(t, err)
 	defer l.Orphan()
@@ -21,7 +21,7 @@ func TestOwnershipContextsLookAtTheGrant(t *testing.T) {
 		owned := m.Ctx()
 		require.NoError(t, owned.Err())
 		require.NoError(t, work.Err())
-		m.held.grant.setOver()
+		m.held.heldTicket.end()
 		for _, ctx := range []context.Context{work, owned} {
 			require.Error(t, ctx.Err())
 			require.Equal(t, ErrKeyDeleted, context.Cause(ctx))

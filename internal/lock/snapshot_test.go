@@ -13,16 +13,15 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	v3 "go.etcd.io/etcd/client/v3"
 
-	"example.com/etcd/concurrency/internal/rawclient"
 	"example.com/etcd/concurrency/internal/watch"
 )
 
-var histories = flag.Int("histories", 5_000, "random histories of a line that TestAView plays")
+var histories = flag.Int("histories", 5_000, "random histories of a line that TestSnapshot plays")
 
-// A view that a watch follows says what a read of the same revision would say, whatever happens
+// A snapshot that a watch follows says what a read of the same revision would say, whatever happens
 // in the queue: tickets come, leave together or alone, and come back under the same name; the
 // watch begins late or early, lags, breaks, and delivers the same events again.
-func TestAView(t *testing.T) {
+func TestSnapshot(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	random := rand.New(rand.NewPCG(seed, 0))
@@ -52,8 +51,8 @@ type lineHistory struct {
 	stands    map[string]int64 // create revision by key
 	deletions []lineDeletion   // all that there were, in their order
 
-	view view
-	told int64 // the watch has delivered all up to this revision
+	snapshot snapshot
+	told     int64 // the watch has delivered all up to this revision
 
 	follows bool // the watch is of the whole queue, and not of two keys
 }
@@ -66,7 +65,7 @@ type lineDeletion struct {
 // play goes on until the waiter knows its end.
 func (h *lineHistory) play() string {
 	mine := "line/" + h.rule.Kind + "mine"
-	names := h.IntN(2 * maxFollowed)
+	names := h.IntN(2 * maxKnown)
 	name := func() string {
 		n := h.IntN(names + 1)
 		if n%7 == 0 {
@@ -82,10 +81,10 @@ func (h *lineHistory) play() string {
 		h.put(name())
 	}
 	me := Ticket{mine, h.stands[mine]}
-	if !h.look(me) || h.view.owns() {
+	if !h.look(me) || h.snapshot.owns() {
 		return ""
 	}
-	h.follows = h.view.near()
+	h.follows = h.snapshot.near()
 	created := h.watch()
 	for {
 		switch h.IntN(8) {
@@ -111,8 +110,8 @@ func (h *lineHistory) play() string {
 			created = false
 			var gone, stale bool
 			if h.follows {
-				gone, stale = h.view.apply(resp)
-			} else if stale = watch.Missed(resp, h.view.header.Revision); stale && len(resp.Events) > 0 {
+				gone, stale = h.snapshot.apply(resp)
+			} else if stale = watch.Missed(resp, h.snapshot.header.Revision); stale && len(resp.Events) > 0 {
 				h.follows, created = true, h.watch() // which calls for a read, unless the member lags
 				continue
 			}
@@ -123,15 +122,15 @@ func (h *lineHistory) play() string {
 			if stale && !h.look(me) {
 				return "gone"
 			}
-			if h.view.owns() {
+			if h.snapshot.owns() {
 				h.owns(me)
 				return "turn"
 			}
 			switch {
-			case !stale && h.follows && h.view.near() && h.view.complete:
+			case !stale && h.follows && h.snapshot.near() && h.snapshot.complete:
 				h.agrees(me)
-			case stale && (!h.follows || !h.view.near()):
-				h.follows, created = h.view.near(), h.watch()
+			case stale && (!h.follows || !h.snapshot.near()):
+				h.follows, created = h.snapshot.near(), h.watch()
 			}
 		}
 	}
@@ -164,9 +163,9 @@ func (h *lineHistory) look(me Ticket) (stands bool) {
 	slices.SortFunc(kvs, func(a, b *mvccpb.KeyValue) int { return int(b.CreateRevision - a.CreateRevision) })
 	parts := h.rule.relevant("line/", 1)
 	kvs = kvs[:min(len(kvs), parts[0].newest)]
-	h.view = view{rule: h.rule, prefix: "line/", mine: me, header: &pb.ResponseHeader{Revision: h.rev}}
+	h.snapshot = snapshot{rule: h.rule, prefix: "line/", mine: me, header: &pb.ResponseHeader{Revision: h.rev}}
 	if stands = me.among(kvs); stands {
-		h.view.add(parts, [][]*mvccpb.KeyValue{kvs})
+		h.snapshot.add(parts, [][]*mvccpb.KeyValue{kvs})
 	}
 	return stands
 }
@@ -185,7 +184,7 @@ func (h *lineHistory) response(created bool) v3.WatchResponse {
 		case 0:
 			return v3.WatchResponse{Canceled: true}
 		case 1: // kept from before: what it said when it began was for another wait
-			h.told = min(h.told, h.view.header.Revision)
+			h.told = min(h.told, h.snapshot.header.Revision)
 		default:
 			return v3.WatchResponse{Header: &pb.ResponseHeader{Revision: h.told}, Created: true}
 		}
@@ -194,7 +193,7 @@ func (h *lineHistory) response(created bool) v3.WatchResponse {
 	resp := v3.WatchResponse{Header: &pb.ResponseHeader{Revision: until}}
 	for _, d := range h.deletions {
 		// Farther back two keys are watched.
-		watched := h.follows || d.Key == h.view.mine.Key || d.Key == h.view.toWatch().Key
+		watched := h.follows || d.Key == h.snapshot.mine.Key || d.Key == h.snapshot.toWatch().Key
 		if h.told < d.rev && d.rev <= until && watched {
 			resp.Events = append(resp.Events, &v3.Event{
 				Type: v3.EventTypeDelete, Kv: &mvccpb.KeyValue{Key: []byte(d.Key), ModRevision: d.rev},
@@ -221,9 +220,9 @@ func (h *lineHistory) standing(rev int64) map[string]int64 {
 	return stood
 }
 
-// owns checks that the ticket owned at the revision of the view.
+// owns checks that the ticket owned at the revision of the snapshot.
 func (h *lineHistory) owns(me Ticket) {
-	stood := h.standing(h.view.header.Revision)
+	stood := h.standing(h.snapshot.header.Revision)
 	require.Equal(h.tb, me.Rev, stood[me.Key])
 	room := max(h.rule.Limit, 1) - 1
 	for key, created := range stood {
@@ -235,10 +234,10 @@ func (h *lineHistory) owns(me Ticket) {
 	require.GreaterOrEqual(h.tb, room, 0, "so many are ahead")
 }
 
-// agrees checks that the view has the tickets ahead at the revision that the watch has reached.
+// agrees checks that the snapshot has the tickets ahead at the revision that the watch has reached.
 func (h *lineHistory) agrees(me Ticket) {
-	if h.told < h.view.header.Revision {
-		return // the view was read later
+	if h.told < h.snapshot.header.Revision {
+		return // the snapshot was read later
 	}
 	var ahead []Ticket
 	for key, created := range h.standing(h.told) {
@@ -246,37 +245,5 @@ func (h *lineHistory) agrees(me Ticket) {
 			ahead = append(ahead, Ticket{key, created})
 		}
 	}
-	require.ElementsMatch(h.tb, ahead, h.view.ahead)
-}
-
-// What is sent is decided without a client: the same session and name always give
-// the same transaction.
-func TestJoinTransaction(t *testing.T) {
-	q := newQueue(&Session{id: 0xcafe, hexID: "cafe"}, "name")
-	require.Equal(t, "name/cafe", q.key())
-	require.Equal(t, q.newJoin("v"), q.newJoin("v"))
-
-	join := q.newJoin("v")
-	require.Equal(t, []v3.Cmp{v3.Compare(v3.CreateRevision("name/cafe"), "=", 0)}, join.conditions())
-	read, put := rawclient.Ops(join.then(rawclient.Put))[0], rawclient.Ops(join.then(rawclient.Put))[1]
-	require.True(t, put.IsPut())
-	require.Equal(t, "name/cafe", string(put.KeyBytes()))
-	require.Equal(t, "v", string(put.ValueBytes()))
-	require.True(t, read.IsGet())
-	require.False(t, read.IsSerializable())
-	own := join.otherwise()[0]
-	require.True(t, own.IsGet(), "a join that finds the key writes nothing")
-	require.Equal(t, "name/cafe", string(own.KeyBytes()))
-	require.Empty(t, own.RangeBytes())
-	for _, op := range append(join.otherwise()[1:], read) {
-		require.True(t, op.IsGet(), "a join that finds the key writes nothing")
-		require.True(t, op.IsKeysOnly())
-		require.Equal(t, "name/", string(op.KeyBytes()))
-		require.Equal(t, v3.GetPrefixRangeEnd("name/"), string(op.RangeBytes()))
-	}
-
-	try := join.ifFree()
-	require.Equal(t, []v3.Cmp{v3.Compare(v3.CreateRevision("name/"), "<", int64(1)).WithPrefix()}, try.conditions())
-	require.Equal(t, rawclient.Ops(join.then(rawclient.Put)), rawclient.Ops(try.then(rawclient.Put)))
-	require.Equal(t, join.otherwise(), try.otherwise())
+	require.ElementsMatch(h.tb, ahead, h.snapshot.ahead)
 }

@@ -1,0 +1,33 @@
+// Package lock implements locks and elections as queues of keys in etcd.
+//
+// Each name has a queue: the keys that begin with the name and a slash. A participant joins the queue
+// by putting a key that is attached to the lease of its session. That key together with its create
+// revision is a [Ticket]. If the key is deleted and put again, it is another ticket.
+//
+// The oldest tickets own the lock, as many as their [Rule] allows: one writer, any number of readers,
+// or n permits. A participant waits until its ticket owns, then holds the lock for its caller, and
+// releases it by deleting the ticket. A ticket that nobody holds or waits with is a leftover. It would
+// block the queue for as long as its lease lives, so it is deleted.
+//
+// # Invariants
+//
+//   - A ticket counts as the owner only if a read or a watch has proved that at one revision.
+//   - A deletion compares the create revision, so a late or repeated request never deletes a later ticket.
+//   - A ticket that has ended is never used again.
+//   - The context of a holder is canceled before its ticket is deleted.
+//   - A leftover is deleted, however many attempts that takes, for as long as its lease lives.
+//
+// # Where things are
+//
+// Start with ownkey.go. It decides whether one of our own tickets is used or deleted, and explains what
+// happens after a lost response, a call that gives up, and a restore. Like rule.go and snapshot.go,
+// which decide who owns, it sends no requests. keytable.go keeps those decisions for each key, and
+// heldticket.go counts who holds a ticket.
+//
+// The requests are methods of a participant. join.go puts the key, waiter.go waits, losswatcher.go
+// notices the loss of a lock, and release.go deletes the ticket. leftover.go, search.go and sweep.go
+// find leftovers, and cleanup.go deletes them in the background.
+//
+// Two types take these steps in order, and attempt.go has what they share. A lockCall takes them in one
+// call, for [Handle], [Election] and [Local]. An [Entry] takes them one by one, for package broker.
+package lock

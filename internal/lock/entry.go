@@ -1,0 +1,200 @@
+package lock
+
+import (
+	"cmp"
+	"context"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"example.com/etcd/concurrency/internal/batch"
+	"example.com/etcd/concurrency/internal/contexts"
+	"example.com/etcd/concurrency/internal/hooks"
+	"example.com/etcd/concurrency/internal/lease"
+	"example.com/etcd/concurrency/internal/rawclient"
+)
+
+// An Entry is one ticket in a queue, from the join to its deletion. Its steps are separate methods, so
+// that different goroutines may take them, one at a time. It has a key of its own, and shares its
+// requests with other entries. Each Entry has to end with Abandon or Release.
+type Entry struct {
+	attempt
+	joined   bool
+	progress Progress
+	cleanups cleanups // after Abandon
+
+	held    heldTicket // after Hold
+	watcher *lossWatcher
+}
+
+// Progress is what a trace reports of an Entry.
+type Progress struct {
+	Lease      *lease.Lease
+	Ticket     Ticket // without a revision until it has joined
+	Position   int    // when it joined, counted from 1; 0 if it is not known
+	FirstAhead Ticket // directly ahead when it joined
+}
+
+// NewEntry returns an entry for the queue of the name. It sends no request.
+func (s *Session) NewEntry(name string, rule Rule) *Entry {
+	p := newParticipant(s, name).withRule(rule)
+	p.batched = true
+	p, keys := p.reserveSuffix(true)
+	return &Entry{
+		attempt:  attempt{participant: p, txn: p.joinWithKeys(keys, s.identity)},
+		progress: Progress{Lease: s.lease, Ticket: Ticket{Key: keys[0]}},
+	}
+}
+
+// Authorize returns the error with which etcd would refuse a join that has the context. It changes nothing.
+func (s *Session) Authorize(ctx context.Context, name string, rule Rule) error {
+	p := newParticipant(s, name).withRule(rule).withSuffix(0)
+	txn := p.lockJoin()
+	// etcd checks the permissions for all operations, even if they are not applied.
+	return p.send(ctx, rawclient.Guard{Key: txn.key, Rev: -1}, txn.then(rawclient.Put)).Err
+}
+
+// Progress returns how far the entry has got.
+func (e *Entry) Progress() Progress { return e.progress }
+
+// Join joins the queue, unless the Release of another entry has done that. If onlyIfFree is set, it returns
+// [ErrLocked] instead of a ticket that has to wait. For its other errors see [lockCall.run].
+func (e *Entry) Join(ctx context.Context, onlyIfFree bool) error {
+	if err := e.lease().Check(); err != nil {
+		return err
+	}
+	if !e.joined {
+		e.txn.onlyIfFree = onlyIfFree
+		if err := e.join(ctx); err != nil {
+			return e.failed(ctx, err)
+		}
+		e.setJoined()
+	}
+	if onlyIfFree && !e.queue.owns() {
+		return ErrLocked
+	}
+	return e.CheckSession()
+}
+
+func (e *Entry) setJoined() {
+	e.joined = true
+	e.progress.Ticket, e.progress.Position, e.progress.FirstAhead = e.queue.mine, e.queue.position(), e.queue.directlyAhead()
+}
+
+// Owns reports whether the entry has joined and need not wait.
+func (e *Entry) Owns() bool { return e.joined && e.queue.owns() }
+
+// Wait waits until the entry owns, see [participant.waitUntilOwner].
+func (e *Entry) Wait(ctx context.Context, waiting func(ahead Ticket)) (err error) {
+	if e.queue, err = e.waitUntilOwner(ctx, e.queue, waiting); err != nil {
+		return e.failed(ctx, err)
+	}
+	return e.CheckSession()
+}
+
+// Confirm is [Session.Authorize] for an entry that owns. It returns [lease.ErrSessionExpired] if the
+// ticket has been lost meanwhile.
+func (e *Entry) Confirm(ctx context.Context) error {
+	r := batch.Alone(ctx, batch.Call{Lease: e.lease(), Guard: e.queue.mine.guard(), Ops: e.txn.then(rawclient.Put)})
+	if r.Refused {
+		r.Err = lease.ErrSessionExpired
+	}
+	if r.Err != nil {
+		return e.failed(ctx, r.Err)
+	}
+	return e.CheckSession()
+}
+
+// CheckSession fails if the session has ended, even if the program has only orphaned it.
+func (e *Entry) CheckSession() error {
+	if e.lease().Ctx().Err() != nil {
+		return cmp.Or(e.lease().Err(), rpctypes.ErrLeaseNotFound)
+	}
+	return nil
+}
+
+// Abandon gives up an entry that was not held. Its key is deleted in the background.
+func (e *Entry) Abandon() { e.cleanups = e.abandon(true) }
+
+// AwaitCleanup waits a moment for what Abandon has started.
+func (e *Entry) AwaitCleanup(ctx context.Context) { e.cleanups.wait(ctx, e.lease()) }
+
+// Hold begins to hold the lock that the entry owns. The context is canceled when it is lost or released.
+func (e *Entry) Hold(trace *hooks.Acquisition) *contexts.Checked {
+	e.held.Ticket = e.queue.mine
+	if trace != nil {
+		e.held.addRef(false, trace)
+		trace.Acquired(e.lease().Trace(), e.held.Rev)
+	}
+	e.watcher = e.watchForLoss(&e.held, e.queue.header.Revision)
+	return e.watcher.ctx
+}
+
+// Release cancels the context of Hold and deletes the ticket. If a server has reported that the ticket or
+// its lease is gone, loss is the cause. After an error the deletion continues in the background.
+//
+// If next is not nil, it is a new entry with the same session, name and rule. The same request
+// tries to join with it, which saves the next holder a round trip.
+func (e *Entry) Release(ctx context.Context, next *Entry) (loss, err error) {
+	t := e.held.Ticket
+	e.watcher.stop(ErrLockReleased)
+	e.held.ended.Store(true)
+	e.withKey(t.Key, func(k *sharedKey) { k.discard(t.Rev) })
+	trace := e.traceDeletion(t)
+	d := deletion{outcome: unconfirmed, pending: true} // in case the client panics
+	defer func() { e.finishRelease(ctx, d, trace) }()
+	if next != nil && next.joinInPlaceOf(ctx, &e.held) {
+		d = deletion{outcome: deleted}
+	} else {
+		d = e.deleteHeld(ctx, &e.held, afterWork)
+	}
+	if d.outcome == keyWasGone || d.outcome == leaseWasLost && e.lossCause() == lease.ErrLeaseGone {
+		ctx, cancel := context.WithTimeout(ctx, CleanupWait)
+		defer cancel()
+		return e.verifiedLossCause(ctx), nil
+	}
+	if d.outcome == leaseWasLost {
+		return nil, lease.ErrSessionExpired
+	}
+	return nil, d.err
+}
+
+// finishRelease frees the key for other entries, and leaves a deletion that has failed to a cleanup.
+func (e *Entry) finishRelease(ctx context.Context, d deletion, trace *hooks.Deletion) {
+	t := e.held.Ticket
+	if d.pending {
+		e.continueCleanup(ctx, t, &cleanup{trace: trace, done: make(chan struct{})})
+	} else {
+		e.withKey(t.Key, func(k *sharedKey) { k.deleted(t.Rev) })
+	}
+	e.exit(t.Key, true, 0)
+	if !d.pending {
+		trace.End(d.outcome != leaseWasLost)
+	}
+}
+
+// joinInPlaceOf deletes the former ticket and joins in one transaction, and reports whether that was
+// applied. If anything is unusual, the entry does not count as joined, and Join deals with it.
+func (e *Entry) joinInPlaceOf(ctx context.Context, former *heldTicket) (applied bool) {
+	// The key may exist even if the client panics, or if the request is refused because a proxy has repeated it.
+	e.queue.mine = Ticket{Key: e.txn.key}
+	version := e.keyVersion(e.txn.key)
+	r := e.sendDeletion(ctx, former.Ticket, &former.deletions, e.txn.then(rawclient.Swap))
+	if r.Uncertain {
+		e.expectLateJoin()
+	}
+	if r.Err != nil || r.Refused {
+		return false
+	}
+	var found *mvccpb.KeyValue
+	if e.queue, found = e.txn.afterSwap(r.Header, r.Responses[1:]); found != nil {
+		return true
+	}
+	switch v, _ := e.judgeJoin(e.queue.mine, true, version); {
+	case v == mustDelete:
+		e.cleanUp(e.queue.mine)
+	case v == keep && len(e.cleanUpLeftovers(e.queue.ahead)) == 0:
+		e.setJoined()
+	}
+	return true
+}

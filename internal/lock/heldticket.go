@@ -1,0 +1,187 @@
+package lock
+
+import (
+	"cmp"
+	"slices"
+	"sync/atomic"
+
+	"example.com/etcd/concurrency/internal/hooks"
+)
+
+// A heldTicket is a ticket by which the process holds a lock. Several handles of a session may hold
+// the same ticket, each with a [ref]. The ticket is deleted when the last ref is released.
+type heldTicket struct {
+	Ticket
+	ended     atomic.Bool  // the ticket is being deleted, or was found gone
+	deletions atomic.Int64 // requests of this process that may have deleted it
+
+	// Guarded by the mutex of the keyTable:
+	refs     []*ref
+	watchers []*lossWatcher
+}
+
+// A ref is one reason to keep a ticket. Each Do and each LocalMutex has a ref of its own. All calls of
+// Lock, TryLock and Campaign share one, because programs that were written for upstream drop their
+// handles, and expect any Unlock to free the lock.
+type ref struct {
+	*heldTicket
+	shared bool
+	trace  *hooks.Acquisition // guarded by the mutex of the keyTable
+}
+
+// sharedRef returns the ref that Lock, TryLock and Campaign share, or nil.
+func (h *heldTicket) sharedRef() *ref {
+	for _, r := range h.refs {
+		if r.shared {
+			return r
+		}
+	}
+	return nil
+}
+
+func (h *heldTicket) addRef(shared bool, trace *hooks.Acquisition) *ref {
+	r := &ref{h, shared, trace}
+	h.refs = append(h.refs, r)
+	return r
+}
+
+// traceLost reports the loss to the refs that were not released.
+func (h *heldTicket) traceLost(cause error) {
+	for _, r := range h.refs {
+		r.trace.Lost(cause)
+	}
+}
+
+// end cancels the contexts of the holders.
+func (h *heldTicket) end() {
+	h.ended.Store(true)
+	for _, w := range h.watchers {
+		go w.check()
+	}
+	h.watchers = nil
+}
+
+// heldTicket returns the heldTicket for t, which [ownKey.hold] has accepted.
+func (k *sharedKey) heldTicket(t Ticket) *heldTicket {
+	k.endStaleHolding()
+	if k.holding == nil {
+		k.holding = &heldTicket{Ticket: t}
+	}
+	return k.holding
+}
+
+// endStaleHolding tells the holders if the ownKey has ended or replaced their ticket.
+func (k *sharedKey) endStaleHolding() {
+	if h := k.holding; h != nil && (!k.held || h.Rev != k.ticket) {
+		k.holding = nil
+		h.traceLost(ErrKeyDeleted)
+		h.end()
+	}
+}
+
+// hold returns a ref to the ticket of the call, which owns the lock. current is the ref that the handle
+// has already, if any, because a handle counts once. hold returns nil if the ticket has ended.
+func (c *lockCall) hold(current *ref) (r *ref) {
+	t := c.queue.mine
+	c.withKey(t.Key, func(k *sharedKey) {
+		if !k.hold(t.Rev) {
+			return
+		}
+		h := k.heldTicket(t)
+		if slices.Contains(h.refs, current) {
+			r = current
+		} else if c.sharesRef {
+			r = h.sharedRef()
+		}
+		if r == nil {
+			r = h.addRef(c.sharesRef, nil)
+		}
+		if r.trace == nil {
+			r.trace = c.trace
+			c.trace.Acquired(c.lease().Trace(), t.Rev)
+		} else {
+			c.trace.Reacquired(t.Rev)
+		}
+	})
+	return r
+}
+
+// resume returns a ref for a resumed handle, which stands in for the one that has acquired t. It returns
+// nil if t has ended.
+func (p participant) resume(t Ticket) (r *ref) {
+	p.withKey(t.Key, func(k *sharedKey) {
+		if !k.resume(t.Rev) {
+			return
+		}
+		if h := k.heldTicket(t); len(h.refs) == 0 {
+			r = h.addRef(true, nil)
+		} else {
+			r = cmp.Or(h.sharedRef(), h.refs[0])
+		}
+	})
+	return r
+}
+
+// passOn gives the ref to the call with the trace.
+func (p participant) passOn(r *ref, trace *hooks.Acquisition) {
+	t := p.table()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	r.trace = trace
+	trace.Acquired(p.lease().Trace(), r.Rev)
+}
+
+// dropRef removes the ref, or all refs of its ticket, and returns the trace to which the release is
+// reported. The verdict is keep if other refs are left.
+func (p participant) dropRef(r *ref, all bool) (trace *hooks.Acquisition, v verdict) {
+	p.withKey(r.Key, func(k *sharedKey) {
+		h := r.heldTicket
+		if r.shared {
+			r = cmp.Or(h.sharedRef(), r)
+		}
+		trace = r.trace
+		h.refs = slices.DeleteFunc(h.refs, func(other *ref) bool { return other == r })
+		switch {
+		case h.ended.Load(): // it was lost, or its release is repeated
+			v = k.discard(h.Rev)
+		case all || len(h.refs) == 0:
+			v, k.released = k.discard(h.Rev), h
+		}
+	})
+	return trace, v
+}
+
+// markLost is called when a held ticket was found gone. The caller finds out why, and then calls traceLost.
+func (p participant) markLost(h *heldTicket) {
+	p.withKey(h.Key, func(k *sharedKey) {
+		h.end()
+		if k.holding == h {
+			k.holding = nil
+			k.end(h.Rev)
+		}
+	})
+}
+
+func (p participant) traceLost(h *heldTicket, cause error) {
+	t := p.table()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	h.traceLost(cause)
+}
+
+// wasReleased reports whether a handle has released t, or a later ticket of its key.
+func (p participant) wasReleased(t Ticket) (released bool) {
+	p.withKey(t.Key, func(k *sharedKey) { released = k.released != nil && t.Rev <= k.released.Rev })
+	return released
+}
+
+// deletionsOf returns the counter for the requests that delete t, see [participant.wasLost].
+func (p participant) deletionsOf(t Ticket) *atomic.Int64 {
+	n := new(atomic.Int64)
+	p.withKey(t.Key, func(k *sharedKey) {
+		if k.released != nil && k.released.Ticket == t {
+			n = &k.released.deletions
+		}
+	})
+	return n
+}

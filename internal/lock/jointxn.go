@@ -1,0 +1,153 @@
+package lock
+
+import (
+	"math"
+	"slices"
+	"strings"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	v3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/rawclient"
+)
+
+// A joinTxn is the transaction by which a participant joins its queues. It reads who is there, and puts
+// the participant's keys. If its conditions are false, it reads the participant's own keys instead, and
+// the queue where that is of use. It is safe to repeat, because it then finds the keys that it has put.
+type joinTxn struct {
+	leaseID  v3.LeaseID
+	keys     []string // one in each queue
+	key      string   // the first of keys; its ownKey decides for all of them
+	prefix   string
+	rule     Rule
+	relevant []keyRange // what shows who is ahead
+	value    string
+
+	setsValue  bool  // a key that exists already gets the value too
+	onlyIfFree bool  // the participant does not wait
+	roomAt     int64 // with onlyIfFree: a revision at which there were other holders, but room for one more
+}
+
+// lockJoin returns the transaction for a lock. Its value identifies the session.
+func (p participant) lockJoin() joinTxn {
+	p.mustInit()
+	return p.joinWithKeys(p.ownKeys(), p.session.identity)
+}
+
+// campaignJoin returns the transaction for a candidate of an election.
+func (p participant) campaignJoin(value string) joinTxn {
+	p.mustInit()
+	j := p.joinWithKeys(p.ownKeys(), value)
+	j.setsValue = true
+	return j
+}
+
+func (p participant) joinWithKeys(keys []string, value string) joinTxn {
+	return joinTxn{
+		leaseID: p.session.id, keys: keys, key: keys[0], prefix: p.prefix, rule: p.rule, relevant: p.relevant(nil), value: value,
+	}
+}
+
+// withoutReads returns a join that only puts its key, for a participant that does not want to own.
+func (j joinTxn) withoutReads() joinTxn {
+	j.relevant = nil
+	return j
+}
+
+// conditions returns the comparisons under which the join puts its keys. A join that waits needs only
+// that its keys don't exist. With onlyIfFree, the queues have to be empty, or unchanged since roomAt.
+//
+// Permits are the exception, because many are taken at the same time and no comparison can count them.
+// Once a try has seen room, it puts its key in any case, and the response shows who came first. One that
+// was too late deletes its key, and counts as a waiter until then. That is why a full semaphore is
+// not tried in this way: callers that try all the time would keep each other from released permits.
+func (j joinTxn) conditions() (cmps []v3.Cmp) {
+	unchanged := j.onlyIfFree && (j.roomAt == 0 || j.rule.Limit == 0)
+	if !unchanged || !j.rule.includesOwnKey() {
+		for _, key := range j.keys {
+			cmps = append(cmps, v3.Compare(v3.CreateRevision(key), "=", 0))
+		}
+	}
+	if unchanged {
+		for _, r := range j.relevant {
+			cmps = append(cmps, r.noneNewerThan(j.roomAt))
+		}
+	}
+	return cmps
+}
+
+// then returns the operations that join the queues. The reads come first, so that for a free lock
+// the server only looks at its index.
+func (j joinTxn) then(put rawclient.OpKind) []rawclient.Op {
+	ops := make([]rawclient.Op, 0, len(j.relevant)+len(j.keys))
+	for _, r := range j.relevant {
+		ops = append(ops, rawclient.Op{Kind: rawclient.Read, Key: r.from, End: r.end, Newest: r.newest})
+	}
+	for _, key := range j.keys {
+		ops = append(ops, rawclient.Op{Kind: put, Key: key, Value: j.value, Lease: j.leaseID})
+	}
+	// A reader does not read the keys of other readers, so it would never see one that is a leftover. So the
+	// first 16 readers of a session read those of the session. If all did, the cost would be quadratic.
+	if j.rule == Readers && strings.HasSuffix(j.key[:len(j.key)-1], firstIndex[1:]) {
+		own := j.key[:len(j.key)-indexDigits]
+		ops = append(ops, rawclient.Op{Kind: rawclient.Read, Key: own, End: v3.GetPrefixRangeEnd(own)})
+	}
+	return ops
+}
+
+// otherwise returns the operations for a join whose conditions are false.
+func (j joinTxn) otherwise() []v3.Op {
+	ops := make([]v3.Op, 0, len(j.keys)+1)
+	for _, key := range j.keys {
+		ops = append(ops, withRange(getKey, key, ""))
+	}
+	switch {
+	case j.relevant == nil:
+	case j.rule == Rule{}: // the session may own already, and then its key is the oldest
+		ops = append(ops, withRange(getOldest, j.prefix, j.relevant[0].end))
+	case j.onlyIfFree:
+		ops = append(ops, reads(j.relevant, 0)...)
+	}
+	return ops
+}
+
+// after returns the snapshot that the response shows. Keys that were just put are the newest in their queues.
+//
+// If the participant's key existed before, after also returns that key. Then nothing is known of the
+// tickets ahead, unless it is the oldest. If the conditions were false and the key does not exist, the
+// snapshot has no ticket of its own, and all tickets that were read count as ahead.
+func (j joinTxn) after(resp *v3.TxnResponse) (s snapshot, found *mvccpb.KeyValue) {
+	s = snapshot{rule: j.rule, prefix: j.prefix, header: resp.Header}
+	if resp.Succeeded {
+		s.mine = Ticket{j.key, resp.Header.Revision}
+		s.add(j.relevant, keysOf(resp.Responses[:len(j.relevant)]))
+		s.ownReaders = ticketsOf(resp.Responses[len(resp.Responses)-1].GetResponseRange().GetKvs())
+		return s, nil
+	}
+	read := keysOf(resp.Responses)
+	if kvs := slices.Concat(read[:len(j.keys)]...); len(kvs) > 0 {
+		found = kvs[0]
+		s.mine = Ticket{j.key, found.CreateRevision}
+	}
+	switch others := read[len(j.keys):]; {
+	case found == nil:
+		s.mine.Rev = math.MaxInt64 // behind all others
+		s.add(j.relevant, others)
+		s.mine = Ticket{}
+	case j.relevant == nil:
+		s.complete = true
+	case j.rule == Rule{}:
+		s.complete = s.mine.firstOf(others[0])
+		s.alone = resp.Responses[1].GetResponseRange().Count == 1
+	}
+	return s, found
+}
+
+// afterSwap is after for a join without conditions, whose put returns the former key.
+func (j joinTxn) afterSwap(header *pb.ResponseHeader, responses []*pb.ResponseOp) (s snapshot, found *mvccpb.KeyValue) {
+	if found = responses[len(j.relevant)].GetResponsePut().GetPrevKv(); found != nil {
+		return snapshot{rule: j.rule, prefix: j.prefix, mine: Ticket{j.key, found.CreateRevision}, header: header}, found
+	}
+	return j.after(&v3.TxnResponse{Header: header, Succeeded: true, Responses: responses})
+}

@@ -1,0 +1,98 @@
+package lock
+
+import (
+	"sync"
+	"weak"
+
+	v3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/perclient"
+	"example.com/etcd/concurrency/internal/weakmap"
+)
+
+// A keyTable has the state of the keys of one lease on one client. All sessions with that lease and
+// client share it. Otherwise one of them would delete the keys of another as leftovers.
+type keyTable struct {
+	client *perclient.State // kept alive, because the table is found through it
+	peers  *tablesByClient  // all tables of the lease; guarded by tables.mu
+
+	clientID, firstSuffix string // see suffix.go
+	local                 localQueues
+	undecided             undecided
+
+	mu      sync.Mutex // guards the fields below and the sharedKeys; never held across a request
+	keys    map[string]*sharedKey
+	history history
+}
+
+// A sharedKey is what the handles of a session share for one key: the decisions about it, and who holds it.
+type sharedKey struct {
+	ownKey
+	holding  *heldTicket // nil unless the ticket in use is held
+	released *heldTicket // the latest whose release has begun
+}
+
+// tables has the tables of each lease, for as long as a session refers to them.
+var tables struct {
+	mu      sync.Mutex
+	byLease weakmap.Map[v3.LeaseID, tablesByClient]
+}
+
+type tablesByClient = weakmap.Map[weak.Pointer[perclient.State], keyTable]
+
+func tableOf(client *perclient.State, id v3.LeaseID) *keyTable {
+	tables.mu.Lock()
+	defer tables.mu.Unlock()
+	peers := tables.byLease.Get(id, func() *tablesByClient { return &tablesByClient{} })
+	return peers.Get(weak.Make(client), func() *keyTable {
+		clientID := newClientID()
+		return &keyTable{
+			client: client, peers: peers, clientID: clientID, firstSuffix: clientID + firstIndex,
+			local: newLocalQueues(), keys: map[string]*sharedKey{},
+		}
+	})
+}
+
+// withKey calls f with the state of one of the lease's keys, under the mutex of the table. f must not
+// send requests.
+func (p participant) withKey(key string, f func(*sharedKey)) {
+	t := p.table()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	k := t.get(key)
+	k.inherited = p.lease().AdoptedAt()
+	f(k)
+	k.endStaleHolding()
+	if k.canForget() {
+		delete(t.keys, key)
+	}
+}
+
+// get returns the state of the key. The caller has mu.
+func (t *keyTable) get(key string) *sharedKey {
+	k := t.keys[key]
+	if k == nil {
+		k = &sharedKey{ownKey: ownKey{history: &t.history}}
+		t.keys[key] = k
+	}
+	return k
+}
+
+// usedByPeer reports whether this process uses the key through another client that is still open.
+func (t *keyTable) usedByPeer(key string) bool {
+	tables.mu.Lock()
+	defer tables.mu.Unlock()
+	for _, peer := range t.peers.All() {
+		if peer != t && !peer.client.Closed.Load() && peer.uses(key) {
+			return true
+		}
+	}
+	return false
+}
+
+func (t *keyTable) uses(key string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	k := t.keys[key]
+	return k != nil && !k.idle()
+}

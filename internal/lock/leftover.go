@@ -1,0 +1,105 @@
+package lock
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"example.com/etcd/concurrency/internal/lease"
+)
+
+// A leftover is a ticket of ours that nobody holds or waits with. Usually the call that has put it
+// deletes it, or has the sweeper find it. But some leftovers appear without any call: a proxy repeats a
+// join, a restore brings a key back, or a former process has left keys with the lease. These are deleted
+// by the next call for the name, when it sees them in the queue or finds them with a search.
+
+// ownerOf reports whether a ticket in the queue is ours, and so may be a leftover. If it is, owner has the
+// session that decides about it. The participant's own keys are left to its join.
+func (p participant) ownerOf(t Ticket) (owner participant, ours bool) {
+	owner = p.singleKey()
+	if creator := p.session.creatorOf(t.Key); creator != nil {
+		owner.session = creator
+	} else if !p.isOfLease(t) || p.table().usedByPeer(t.Key) {
+		return owner, false
+	}
+	return owner, !slices.Contains(p.ownKeys(), t.Key)
+}
+
+// isOfLease reports whether the ticket is the session's key without a suffix, or was inherited. A newer
+// key with the suffix of another client is that client's.
+func (p participant) isOfLease(t Ticket) bool {
+	if !strings.Contains(t.Key, p.session.hexID) {
+		return false
+	}
+	return slices.ContainsFunc(p.leaseRanges(), func(r keyRange) bool {
+		suffix, ok := strings.CutPrefix(t.Key, r.from)
+		// With a further slash, the key belongs to a lock with a longer name.
+		return ok && (suffix == "" || strings.LastIndexByte(suffix, '/') == 0 && t.Rev <= p.lease().AdoptedAt())
+	})
+}
+
+// leaseRanges returns the ranges that contain all keys of the lease in the participant's queues.
+func (p participant) leaseRanges() (ranges []keyRange) {
+	for _, prefix := range p.prefixes() {
+		for _, kind := range []string{"", Readers.Kind, Permits(1).Kind} {
+			key := prefix + kind + p.session.hexID
+			// '0' is the byte after '/', so the range includes the key with and without a suffix.
+			ranges = append(ranges, keyRange{from: key, end: key + "0"})
+		}
+	}
+	return ranges
+}
+
+// judge returns the verdict on a ticket that was seen in the queue. It is keep for those of others.
+func (p participant) judge(t Ticket) (owner participant, v verdict) {
+	owner, ours := p.ownerOf(t)
+	if ours {
+		owner.withKey(t.Key, func(k *sharedKey) { v = k.seenInQueue(t.Rev) })
+	}
+	return owner, v
+}
+
+// cleanUpLeftovers deletes the leftovers among the tickets in the background. It returns an element for each.
+func (p participant) cleanUpLeftovers(tickets []Ticket) (all cleanups) {
+	for _, t := range tickets {
+		switch owner, v := p.judge(t); v {
+		case mustDelete:
+			all = append(all, owner.cleanUp(t))
+		case beingDeleted:
+			all = append(all, nil)
+		}
+	}
+	return all
+}
+
+// deleteLeftovers deletes the leftovers among the tickets, and reports whether there were any. It waits
+// only for the first, because the others are deleted at the same time.
+func (p participant) deleteLeftovers(ctx context.Context, tickets []Ticket) (deleted bool, err error) {
+	for i, t := range tickets {
+		owner, v := p.judge(t)
+		if v == keep {
+			continue
+		}
+		p.cleanUpLeftovers(tickets[i+1:])
+		if d := p.singleKey().deleteNow(ctx, owner, t, v); d.pending {
+			return false, cmp.Or(d.err, lease.ErrSessionExpired)
+		}
+		return true, nil
+	}
+	return false, nil
+}
+
+// deleteAfterFailure reads the participant's key, and deletes it if a call that has failed has left it.
+func (p participant) deleteAfterFailure(ctx context.Context) error {
+	t, err := p.find(ctx, p.key())
+	if err != nil || t.Rev == 0 {
+		return err
+	}
+	var v verdict
+	p.withKey(t.Key, func(k *sharedKey) { v = k.seenAfterFailure(t.Rev) })
+	if v == keep {
+		return nil
+	}
+	return p.deleteNow(ctx, p, t, v).err
+}

@@ -1,0 +1,101 @@
+package lock
+
+import (
+	"cmp"
+	"context"
+	"errors"
+
+	"example.com/etcd/concurrency/internal/hooks"
+	"example.com/etcd/concurrency/internal/lease"
+)
+
+// A lockCall is one call of a handle that asks for a lock or a leadership.
+type lockCall struct {
+	attempt
+	sharesRef bool // see [ref]
+	trace     *hooks.Acquisition
+
+	// onWait, if not nil, is called with the revision of the ticket when the call begins to wait, and
+	// with 0 when it stops.
+	onWait func(rev int64)
+}
+
+// errTicketEnded means that the ticket with which a call has waited can't be held, usually because
+// another handle of the session has held and released it.
+var errTicketEnded = errors.New("concurrency: the ticket has ended")
+
+// run joins the queue, waits until the ticket owns, and calls take. If take returns errTicketEnded, run
+// joins again. If run fails, it deletes the ticket, unless other handles hold it or wait with it. It returns
+//
+//   - rpctypes.ErrLeaseNotFound if the lease was lost before the call;
+//   - [lease.ErrSessionExpired] if the ticket or the lease is lost during the wait;
+//   - [ErrLocked] if the call may not wait, and the lock is taken;
+//   - ctx.Err(), the error of take, or a permanent error of etcd.
+//
+// If an error says that the lease is lost, the session has ended.
+func (c *lockCall) run(ctx context.Context, take func() error) (err error) {
+	l := c.lease()
+	l.BeginUse()
+	defer l.EndUse()
+	if err := l.Check(); err != nil {
+		return cmp.Or(ctx.Err(), err) // programs leave their loops on the error of ctx
+	}
+	c.begin()
+	err = context.Canceled // in case a hook or the client panics
+	defer func() { c.finish(err) }()
+	for {
+		if err := c.joinAndTake(ctx, take); !c.mustJoinAgain(err) {
+			return c.failed(ctx, err)
+		}
+		c.queue = snapshot{}
+	}
+}
+
+func (c *lockCall) waits() bool { return !c.txn.onlyIfFree }
+
+// begin makes the call a user of its key, until finish.
+func (c *lockCall) begin() { c.withKey(c.txn.key, func(k *sharedKey) { k.enter(c.waits()) }) }
+
+// finish ends the call. After a failure it waits a moment for the cleanups.
+func (c *lockCall) finish(err error) {
+	if err == nil {
+		c.exit(c.txn.key, c.waits(), 0)
+	} else {
+		c.abandon(c.waits()).wait(context.Background(), c.lease())
+	}
+	c.queue = snapshot{}
+}
+
+func (c *lockCall) joinAndTake(ctx context.Context, take func() error) error {
+	if err := c.join(ctx); err != nil {
+		return err
+	}
+	c.trace.Joined(c.queue.mine.Rev, c.queue.position(), c.queue.directlyAhead().Key)
+	if !c.queue.owns() {
+		if err := c.wait(ctx); err != nil {
+			return err
+		}
+	}
+	if err := c.lease().Err(); err != nil { // it may have been lost before the ticket owned
+		return err
+	}
+	return take()
+}
+
+func (c *lockCall) wait(ctx context.Context) (err error) {
+	if !c.waits() {
+		return ErrLocked
+	}
+	rev := c.queue.mine.Rev
+	if c.onWait != nil {
+		c.onWait(rev)
+		defer c.onWait(0)
+	}
+	c.queue, err = c.waitUntilOwner(ctx, c.queue, func(ahead Ticket) { c.trace.Waiting(rev, ahead.Key, ahead.Rev) })
+	return err
+}
+
+// mustJoinAgain reports whether the call has failed only because another handle has released its ticket.
+func (c *lockCall) mustJoinAgain(err error) bool {
+	return err == errTicketEnded || err == lease.ErrSessionExpired && c.lease().Err() == nil && c.wasReleased(c.queue.mine)
+}

@@ -1,0 +1,98 @@
+package lock
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"example.com/etcd/concurrency/internal/contexts"
+)
+
+// watchDelay is how long a lock is held before its key is watched. Most work is done by then, and
+// its release shows whether the key was deleted meanwhile.
+const watchDelay = 50 * time.Millisecond
+
+// A lossWatcher cancels the context of a holder when the lock is lost: when the session ends, the key is
+// deleted, or another handle releases the ticket.
+type lossWatcher struct {
+	ctx         *contexts.Checked
+	participant participant
+	held        *heldTicket
+	watching    atomic.Bool
+	timer       *time.Timer // calls watch
+}
+
+// watchForLoss returns a lossWatcher for a ticket that existed at the revision rev.
+func (p participant) watchForLoss(h *heldTicket, rev int64) *lossWatcher {
+	w := &lossWatcher{participant: p, held: h}
+	w.ctx = contexts.WithCheck(p.lease().Ctx(), w.check)
+	w.timer = time.AfterFunc(watchDelay, func() { w.watch(rev) })
+	t := p.table()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	h.watchers = append(h.watchers, w)
+	if h.ended.Load() {
+		h.end()
+	}
+	return w
+}
+
+// check cancels the context if the loss is known already.
+func (w *lossWatcher) check() {
+	w.participant.lease().EndIfExpired()
+	if w.held.ended.Load() {
+		w.ctx.Cancel(w.participant.lossCause())
+	}
+}
+
+// stop cancels the context, which also ends the watch.
+func (w *lossWatcher) stop(cause error) {
+	w.timer.Stop()
+	t := w.participant.table()
+	t.mu.Lock()
+	w.held.watchers = slices.DeleteFunc(w.held.watchers, func(other *lossWatcher) bool { return other == w })
+	t.mu.Unlock()
+	w.ctx.Cancel(cause)
+}
+
+// watchNow starts the watch without the delay.
+func (w *lossWatcher) watchNow() {
+	if w.timer.Stop() {
+		w.watch(0) // from the present, because a watch that begins in the past lags at first
+	}
+}
+
+// watch watches the keys of the ticket until the context is canceled. They existed at the revision
+// rev, which is 0 if it is unknown.
+func (w *lossWatcher) watch(rev int64) {
+	if w.ctx.Err() != nil {
+		return
+	}
+	w.watching.Store(true)
+	l := w.participant.lease()
+	for _, t := range w.participant.tickets(w.held.Ticket) {
+		stop := l.Watches().OnDelete(l.Client().Ctx(), l.FailoverTimeout(), t.Key, t.Rev, rev, func(deleted bool) {
+			l.Go(func(ctx context.Context) { w.watchEnded(ctx, deleted) })
+		})
+		context.AfterFunc(w.ctx, stop)
+	}
+}
+
+// watchEnded is called when a key was deleted, or when it can't be watched.
+func (w *lossWatcher) watchEnded(ctx context.Context, deleted bool) {
+	p, h := w.participant, w.held
+	if !deleted {
+		read, _, err := p.read(ctx, p.ownRanges(h.Key), 0)
+		if err != nil {
+			w.ctx.Cancel(err) // a process that may not read its key can't know whether it owns
+			return
+		}
+		deleted = !p.inAllQueues(h.Ticket, read)
+	}
+	if deleted && !h.ended.Load() {
+		p.markLost(h)
+		w.check()
+		p.traceLost(h, p.verifiedLossCause(ctx))
+	}
+}

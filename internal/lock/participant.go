@@ -1,0 +1,138 @@
+package lock
+
+import (
+	"context"
+	"strings"
+
+	v3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/batch"
+	"example.com/etcd/concurrency/internal/lease"
+	"example.com/etcd/concurrency/internal/rawclient"
+)
+
+// A participant asks for one lock on behalf of a [Session]. It is immutable and safe for concurrent use.
+//
+// All Mutexes and elections of a session with one name are the same participant, and share a key. Any
+// other participant has a key of its own, see suffix.go. That of a MultiMutex is in several queues, and
+// has to own in all of them at once.
+type participant struct {
+	session *Session
+	prefix  string
+	more    *[]string // prefixes of further queues; a pointer, so that a Mutex is comparable, as upstream's is
+	rule    Rule
+	suffix  string // of its key
+	batched bool   // its requests may be shared with those of others
+}
+
+// newParticipant adds one "/" to the name, as upstream's package does.
+func newParticipant(s *Session, name string) participant {
+	return participant{session: s, prefix: name + "/"}
+}
+
+func (p participant) withRule(r Rule) participant {
+	p.rule = r
+	return p
+}
+
+// singleKey returns a participant for requests about one key, whoever has put it.
+func (p participant) singleKey() participant {
+	return participant{session: p.session, prefix: p.prefix}
+}
+
+// send applies the operations if the guard, which may be empty, is true.
+func (p participant) send(ctx context.Context, guard rawclient.Guard, ops []rawclient.Op) batch.Result {
+	call := batch.Call{Lease: p.lease(), Prefix: p.prefix, Guard: guard, Ops: ops}
+	if len(ops) == 1 && ops[0].Kind == rawclient.Delete {
+		call.Prefix = ops[0].Key // a leftover may be in another queue
+	}
+	if p.batched {
+		return p.session.group.batcher.Do(ctx, call)
+	}
+	return batch.Alone(ctx, call)
+}
+
+// mustInit panics for the participant of a zero handle.
+func (p participant) mustInit() {
+	if p.session == nil {
+		panic("concurrency: use of uninitialized lock or election; create it with its New function")
+	}
+}
+
+func (p participant) lease() *lease.Lease { return p.session.MustLease() }
+
+func (p participant) table() *keyTable {
+	p.session.MustLease()
+	return p.session.table
+}
+
+// prefixes returns the prefixes of all queues of the participant.
+func (p participant) prefixes() []string {
+	all := []string{p.prefix}
+	if p.more != nil {
+		all = append(all, *p.more...)
+	}
+	return all
+}
+
+// key returns the participant's key. Without a suffix it is the same as in upstream's
+// package, so that processes with either package exclude each other.
+func (p participant) key() string {
+	return p.prefix + p.rule.Kind + p.session.hexID + p.suffix
+}
+
+// mayHaveKey reports whether the key is the participant's, with whatever suffix.
+func (p participant) mayHaveKey(key string) bool {
+	if p.rule == (Rule{}) {
+		return key == p.key()
+	}
+	return strings.HasPrefix(key, p.key()+"/")
+}
+
+// ownKeys returns the participant's keys in all its queues.
+func (p participant) ownKeys() []string { return p.keys(p.key()) }
+
+// keys takes a key in the participant's first queue, and returns it with its counterparts in the others.
+func (p participant) keys(key string) []string {
+	all := []string{key}
+	if p.more == nil {
+		return all
+	}
+	for _, prefix := range *p.more {
+		all = append(all, prefix+strings.TrimPrefix(key, p.prefix)) // the rest is the same in all queues
+	}
+	return all
+}
+
+// tickets is keys for a ticket. One transaction puts all the keys, so they have the same revision.
+func (p participant) tickets(t Ticket) (all []Ticket) {
+	for _, key := range p.keys(t.Key) {
+		all = append(all, Ticket{key, t.Rev})
+	}
+	return all
+}
+
+// neverOwner returns a comparison that is false, for a handle that owns nothing. It needs a key,
+// because the server rejects a transaction that compares an empty one.
+func (p participant) neverOwner() v3.Cmp {
+	if p.session == nil {
+		return v3.Compare(v3.CreateRevision(""), "=", 0) // as for upstream's zero Mutex
+	}
+	return v3.Compare(v3.CreateRevision(p.key()), "<", 0)
+}
+
+// lossCause returns why a lock was lost whose key is gone. If the deadline has
+// passed, the key was deleted with its lease, although the timer may not have run yet.
+func (p participant) lossCause() error {
+	p.lease().EndIfExpired()
+	if cause := context.Cause(p.lease().Lost()); cause != nil {
+		return cause
+	}
+	return ErrKeyDeleted
+}
+
+// verifiedLossCause is like lossCause, but first asks whether the key was deleted with its lease.
+func (p participant) verifiedLossCause(ctx context.Context) error {
+	_ = p.lease().Verify(ctx)
+	return p.lossCause()
+}

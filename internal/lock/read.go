@@ -1,0 +1,104 @@
+package lock
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	v3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/lease"
+)
+
+// ownRanges is keys in the form that read takes.
+func (p participant) ownRanges(key string) (ranges []keyRange) {
+	for _, key := range p.keys(key) {
+		ranges = append(ranges, keyRange{from: key})
+	}
+	return ranges
+}
+
+// relevant returns what has to be read to know what blocks the participant. own are its keys, if
+// they exist.
+func (p participant) relevant(own []string) (ranges []keyRange) {
+	if p.more == nil {
+		return p.rule.relevant(p.prefix, len(own))
+	}
+	for _, prefix := range p.prefixes() {
+		// If the name of one lock is below that of another, both keys are in one queue. The newest keys are read, so
+		// the participant's own must not count in the limit.
+		within := 0
+		for _, key := range own {
+			if strings.HasPrefix(key, prefix) {
+				within++
+			}
+		}
+		ranges = append(ranges, p.rule.relevant(prefix, within)...)
+	}
+	return ranges
+}
+
+// readAhead reads who is ahead of mine. It returns [lease.ErrSessionExpired] if mine is gone from any of
+// its queues.
+//
+// The read is linearizable. A serializable read at the revision of an event could fail, because the
+// server sends the events of a revision a moment before it can read that revision (End in
+// server/storage/mvcc/watchable_store_txn.go).
+func (p participant) readAhead(ctx context.Context, mine Ticket) (snapshot, error) {
+	s, ranges := snapshot{rule: p.rule, prefix: p.prefix, mine: mine}, p.relevant(p.keys(mine.Key))
+	relevant := len(ranges)
+	if !p.rule.includesOwnKey() {
+		ranges = append(ranges, p.ownRanges(mine.Key)...)
+	}
+	read, header, err := p.read(ctx, ranges, mine.Rev)
+	if err != nil {
+		return s, err
+	}
+	if s.header = header; !p.inAllQueues(mine, read) {
+		return s, lease.ErrSessionExpired
+	}
+	s.add(ranges, read[:relevant])
+	p.cleanUpLeftovers(s.ahead)
+	return s, nil
+}
+
+// read reads the ranges at one revision, without tickets newer than upTo, if that is not 0. The
+// read is linearizable.
+func (p participant) read(ctx context.Context, ranges []keyRange, upTo int64) ([][]*mvccpb.KeyValue, *pb.ResponseHeader, error) {
+	l := p.lease()
+	if len(ranges) == 1 {
+		resp, err := lease.Do(ctx, l, func(ctx context.Context) (*v3.GetResponse, error) {
+			return l.Conn().KV().Get(ctx, ranges[0].from, ranges[0].upTo(upTo)...)
+		})
+		if err != nil {
+			return nil, nil, err
+		}
+		return [][]*mvccpb.KeyValue{resp.Kvs}, resp.Header, nil
+	}
+	resp, err := lease.Do(ctx, l, func(ctx context.Context) (*v3.TxnResponse, error) {
+		return l.Conn().KV().Txn(ctx).Then(reads(ranges, upTo)...).Commit()
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+	return keysOf(resp.Responses), resp.Header, nil
+}
+
+// inAllQueues reports whether the keys that were read include the ticket in each of its queues.
+func (p participant) inAllQueues(t Ticket, read [][]*mvccpb.KeyValue) bool {
+	kvs := slices.Concat(read...)
+	for _, t := range p.tickets(t) {
+		if !t.among(kvs) {
+			return false
+		}
+	}
+	return true
+}
+
+// find returns the ticket with the key, or none. It also finds one that is gone from some of its queues.
+func (p participant) find(ctx context.Context, key string) (Ticket, error) {
+	read, _, err := p.read(ctx, p.ownRanges(key), 0)
+	return ticketIn(key, slices.Concat(read...)), err
+}

@@ -1,0 +1,95 @@
+package lock
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+)
+
+// The key of a Mutex or an election is NAME/LEASE, and all handles of the session share it. Any other
+// participant needs a key of its own, and adds a suffix: a slash, a client ID and an index.
+//
+// The client ID is random. It tells our keys from those of other clients that use the lease, or have used
+// it before.
+//
+// The index is small, and is used again by the next participant. That is because etcd keeps deleted keys
+// in its index until a compaction, and walks over them for each read of the queue.
+
+const (
+	suffixLength = 1 + 16 // a slash and hexadecimal digits
+	indexDigits  = 6      // the last of these
+	firstIndex   = "000000"
+)
+
+// newClientID returns the slash and the digits before the index.
+func newClientID() string { return fmt.Sprintf("/%x", 1<<36+rand.Uint64N(15<<36)) }
+
+// tagOf returns LEASE/CLIENTID of a key that has a suffix, and something else for other keys.
+func tagOf(key string) string {
+	if len(key) < suffixLength {
+		return ""
+	}
+	return key[strings.LastIndexByte(key[:len(key)-suffixLength], '/')+1 : len(key)-indexDigits]
+}
+
+// reserveSuffix returns the participant with a suffix that no other one is using, and its keys. It
+// counts as a user of these until freeSuffix, so that nobody else takes or deletes them.
+//
+// An [Entry] sets waits, because it is the only user of its key. The calls of a handle are users
+// themselves, but only of its first key.
+func (p participant) reserveSuffix(waits bool) (_ participant, keys []string) {
+	t := p.table()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	p = p.withSuffix(0)
+	if keys = p.ownKeys(); slices.ContainsFunc(keys, t.isReserved) {
+		p = p.withSuffix(nextFree(func(index int) bool { return slices.ContainsFunc(p.withSuffix(index).ownKeys(), t.isReserved) }))
+		keys = p.ownKeys()
+	}
+	for i, key := range keys {
+		t.get(key).enter(waits || i > 0)
+	}
+	return p, keys
+}
+
+// freeSuffix ends the reservation that a handle has made.
+func (p participant) freeSuffix() (all cleanups) {
+	for i, key := range p.ownKeys() {
+		all = append(all, p.singleKey().exit(key, i > 0, 0)...)
+	}
+	return all
+}
+
+func (p participant) withSuffix(index int) participant {
+	t := p.table()
+	if index == 0 {
+		p.suffix = t.firstSuffix
+	} else {
+		p.suffix = fmt.Sprintf("%s%0*x", t.clientID, indexDigits, index)
+	}
+	return p
+}
+
+// isReserved reports whether a participant has the key. The caller has mu.
+func (t *keyTable) isReserved(key string) bool {
+	k := t.keys[key]
+	return k != nil && (k.users > 0 || k.held)
+}
+
+// nextFree returns an index that is free and follows one in use, given that 0 is in use. Participants
+// that come in a row thus get rising indexes, which [waiter.approachPermit] benefits from.
+func nextFree(inUse func(index int) bool) int {
+	used, free := 0, 1
+	for inUse(free) {
+		used, free = free, 2*free
+	}
+	for free-used > 1 {
+		if middle := (used + free) / 2; inUse(middle) {
+			used = middle
+		} else {
+			free = middle
+		}
+	}
+	return free
+}

@@ -1,0 +1,201 @@
+package api_test
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
+)
+
+// eachKindAcrossRestores runs a test for elections and for each kind of lock, in virtual time.
+func eachKindAcrossRestores(t *testing.T, test func(t *testing.T, s *service, p *process, open func() holder)) {
+	t.Parallel()
+	kinds := maps.Clone(suffixKinds)
+	kinds["Mutex"], kinds["LocalMutex"], kinds["Election"] = viaSession(lockOf), viaSession(localMutexOf), viaSession(leadershipOf)
+	for name, kind := range kinds {
+		t.Run(name, func(t *testing.T) {
+			runService(t, func(t *testing.T, s *service) {
+				p := s.process("process")
+				_, err := p.Session(t.Context()) // so that each backup has its lease
+				require.NoError(t, err)
+				test(t, s, p, func() holder { return kind(t, p, "lock") })
+			})
+		})
+	}
+}
+
+// bump raises the revision, as etcdutl's --bump-revision does after a restore.
+func (s *service) bump() {
+	for range 20 {
+		_, err := s.outside.Put(s.T().Context(), "bump", "")
+		require.NoError(s.T(), err)
+	}
+}
+
+// refuseOnce fails the next transaction, so that a join is retried and may take a key that it finds for its own.
+func (p *process) refuseOnce() {
+	p.setGateway(func(context.Context, *pb.TxnRequest) error {
+		p.setGateway(nil)
+		return rpctypes.ErrGRPCLeaderChanged
+	})
+}
+
+func TestRestore_ReleasedTicketIsNotUsedAgain(t *testing.T) {
+	eachKindAcrossRestores(t, func(t *testing.T, s *service, p *process, open func() holder) {
+		former := open()
+		require.NoError(t, former.take(t.Context()))
+		rival := lockOf(session(t, s.outside), "lock")
+		rivalLocks := startBlocked(t, t.Context(), rival.take)
+		restore := backUp(s.Bubble)
+		require.NoError(t, former.giveBack(t.Context()))
+		require.NoError(t, rivalLocks.Wait(t))
+		restore()
+		s.bump()
+
+		p.refuseOnce()
+		h := open()
+		call := etcdtest.Go(func() error { return h.take(t.Context()) })
+		s.Sleep(time.Minute)
+		etcdtest.RequireBlocked(t, call)
+		token := rival.Rev()
+		require.NoError(t, rival.giveBack(t.Context()))
+		require.NoError(t, call.Wait(t))
+		require.Greater(t, h.Rev(), token)
+	})
+}
+
+func TestRestore_EvictedWaiterQueuesAgain(t *testing.T) {
+	eachKindAcrossRestores(t, func(t *testing.T, s *service, p *process, open func() holder) {
+		first := lockOf(session(t, s.outside), "lock")
+		require.NoError(t, first.take(t.Context()))
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		evicted := startBlocked(t, ctx, open().take)
+		s.Sleep(time.Second)
+		rival := lockOf(session(t, s.outside), "lock")
+		rivalLocks := startBlocked(t, t.Context(), rival.take)
+		restore := backUp(s.Bubble)
+		s.Sleep(5 * time.Second)
+		for _, kv := range etcdtest.Keys(t, s.outside, "lock/")[1:2] {
+			_, err := s.outside.Delete(t.Context(), string(kv.Key))
+			require.NoError(t, err)
+		}
+		s.Sleep(time.Second)
+		cancel() // Locks would queue again by itself
+		require.Error(t, evicted.Wait(t))
+		firstKey := first.Key()
+		require.NoError(t, first.giveBack(t.Context()))
+		require.NoError(t, rivalLocks.Wait(t))
+		restore()
+		s.bump()
+		_, err := s.outside.Delete(t.Context(), firstKey)
+		require.NoError(t, err)
+
+		p.refuseOnce()
+		call := etcdtest.Go(func() error { return open().take(t.Context()) })
+		s.Sleep(time.Minute)
+		etcdtest.RequireBlocked(t, call)
+		require.NoError(t, rival.giveBack(t.Context()))
+		require.NoError(t, call.Wait(t))
+	})
+}
+
+// Without a bump, a quiet server gives the next ticket the key and the revision of the one that is being deleted.
+func TestRestore_DeletionInFlightFreesNoLaterLock(t *testing.T) {
+	eachKindAcrossRestores(t, func(t *testing.T, s *service, p *process, open func() holder) {
+		restore := backUp(s.Bubble)
+		former := open()
+		require.NoError(t, former.take(t.Context()))
+		token := former.Rev()
+		var restored atomic.Bool
+		arrive := make(chan struct{})
+		p.setGateway(func(ctx context.Context, _ *pb.TxnRequest) error {
+			if restored.Load() {
+				return nil
+			}
+			select {
+			case <-arrive:
+				return nil
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		_ = former.giveBack(ctx)
+		s.Sleep(time.Second)
+		restore()
+		restored.Store(true)
+
+		h := open()
+		require.NoError(t, h.take(t.Context()))
+		require.NotEqual(t, token, h.Rev())
+		close(arrive)
+		s.Sleep(time.Second)
+		require.Len(t, etcdtest.Keys(t, s.outside, "lock/"), 1)
+		require.NoError(t, h.Ctx().Err())
+	})
+}
+
+// A holder and a waiter have the same process, and the restore replaces the holder's ticket with an older one.
+func TestRestore_OlderTicketGoesWithTheRelease(t *testing.T) {
+	eachKindAcrossRestores(t, func(t *testing.T, s *service, p *process, open func() holder) {
+		h := open()
+		require.NoError(t, h.take(t.Context()))
+		restore := backUp(s.Bubble)
+		require.NoError(t, h.giveBack(t.Context()))
+		require.NoError(t, h.take(t.Context()))
+		restore()
+		s.bump()
+
+		call := startBlocked(t, t.Context(), viaSession(permitOf(1))(t, p, "lock").take)
+		s.Sleep(time.Second)
+		_ = h.giveBack(t.Context()) // some kinds report the loss
+		s.Sleep(time.Second)
+		require.NoError(t, promptly(t, call))
+	})
+}
+
+// Without a bump, new tickets are older than those that have ended. That must not cost a request for each revision.
+func TestRestore_RevisionsGoBack(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		h := viaSession(lockOf)(t, p, "lock")
+		restore := backUp(s.Bubble)
+		s.bump()
+		require.NoError(t, h.take(t.Context()))
+		restore()
+		s.Sleep(time.Second)
+		p.sent()
+		require.NoError(t, h.take(t.Context()))
+		txns, _ := p.sent()
+		require.Len(t, txns, 1)
+	})
+}
+
+func TestRestore_InheritedTicketIsNotUsedTwice(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		lease, err := s.outside.Grant(t.Context(), 600)
+		require.NoError(t, err)
+		put, err := s.outside.Put(t.Context(), fmt.Sprintf("lock/%x", lease.ID), "", clientv3.WithLease(lease.ID))
+		require.NoError(t, err)
+		m := concurrency.NewMutex(session(t, s.outside, concurrency.WithLease(lease.ID)), "lock")
+		require.NoError(t, m.Lock(t.Context()))
+		require.Equal(t, put.Header.Revision, m.Rev())
+		restore := backUp(s.Bubble)
+		require.NoError(t, m.Unlock(t.Context()))
+		restore()
+		require.NoError(t, m.Lock(t.Context()))
+		require.Greater(t, m.Rev(), put.Header.Revision)
+	})
+}
