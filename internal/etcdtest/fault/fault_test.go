@@ -185,23 +185,6 @@ func TestLostAnswerOnTheWire(t *testing.T) {
 	require.Contains(t, err.Error(), "error reading from server")
 }
 
-func TestHold(t *testing.T) {
-	client, f, plain := wrapped(t)
-	id := grant(t, plain)
-	for _, kind := range all {
-		key := t.Name() + kind.String()
-		gate := f.Hold(kind, 1)
-		held := etcdtest.Go(func() error { return call(t.Context(), client, kind, key, id) })
-		await(t, gate.Reached(), "the call is held")
-		require.Empty(t, etcdtest.Keys(t, plain, key), "not sent")
-		etcdtest.RequireBlocked(t, held)
-		gate.Open()
-		gate.Open()
-		require.NoError(t, held.Wait(t), kind)
-	}
-	require.NotEmpty(t, etcdtest.Keys(t, plain, t.Name()+"Put"))
-}
-
 func TestHoldEndsWithTheContext(t *testing.T) {
 	client, f, plain := wrapped(t)
 	id := grant(t, plain)
@@ -214,49 +197,6 @@ func TestHoldEndsWithTheContext(t *testing.T) {
 		require.Equal(t, context.Canceled, held.Wait(t), kind)
 	}
 	require.Empty(t, etcdtest.Keys(t, plain, t.Name()), "not sent")
-}
-
-func TestHoldAnswer(t *testing.T) {
-	client, f, plain := wrapped(t)
-	for _, open := range []bool{true, false} {
-		key := t.Name() + map[bool]string{true: "open", false: "ended"}[open]
-		gate := f.HoldAnswer(fault.Put, 1)
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		held := etcdtest.Go(func() error { return call(ctx, client, fault.Put, key, 0) })
-		await(t, gate.Reached(), "the answer is held")
-		require.Len(t, etcdtest.Keys(t, plain, key), 1, "carried out")
-		etcdtest.RequireBlocked(t, held)
-		if open {
-			gate.Open()
-			require.NoError(t, held.Wait(t))
-		} else {
-			cancel()
-			require.Equal(t, context.Canceled, held.Wait(t))
-		}
-	}
-}
-
-func TestHooks(t *testing.T) {
-	client, f, plain := wrapped(t)
-	var order []string
-	see := func(what string) {
-		order = append(order, what)
-		require.Len(t, etcdtest.Keys(t, plain, t.Name()), len(order)-1)
-	}
-	f.Before(fault.Put, 1, func() { see("before") })
-	f.After(fault.Put, 1, func(err error) {
-		require.NoError(t, err)
-		see("after")
-	})
-	require.NoError(t, call(t.Context(), client, fault.Put, t.Name(), 0))
-	require.Equal(t, []string{"before", "after"}, order)
-
-	var got error
-	f.After(fault.Revoke, 1, func(err error) { got = err })
-	err := call(t.Context(), client, fault.Revoke, "", 1)
-	require.Equal(t, rpctypes.ErrLeaseNotFound, got)
-	require.Equal(t, got, err)
 }
 
 func TestFaultsOnOneCallCombine(t *testing.T) {

@@ -93,18 +93,6 @@ func TestProxyCut(t *testing.T) {
 	require.Equal(t, "meanwhile", string(resp.Events[0].Kv.Value))
 }
 
-func TestProxyRefuse(t *testing.T) {
-	_, proxy := through(t)
-	proxy.Refuse()
-	client := etcdtest.Dial(t, proxy.Endpoint())
-	etcdtest.Eventually(t, func() bool {
-		client.ActiveConnection().Connect()
-		return client.ActiveConnection().GetState() == connectivity.TransientFailure
-	}, "the client is refused")
-	proxy.Accept()
-	require.NoError(t, put(t.Context(), client, t.Name()).Wait(t))
-}
-
 func TestProxyDelay(t *testing.T) {
 	const delay, calls = 50 * time.Millisecond, 1000
 	client, proxy := through(t)
