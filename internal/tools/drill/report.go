@@ -87,7 +87,7 @@ func checkExclusion(rows []row) (err error) {
 }
 
 // id names a row by the flags that select it.
-func (r row) id() string { return strings.Join([]string{r.event.name, r.load.name, r.subject.name}, "/") }
+func (r row) id() string { return r.event.name + "/" + r.load.name + "/" + r.subject.name }
 
 // logFailures logs each kind of error of each row, with times that count from the onset of the event.
 func logFailures(rows []row) {
