@@ -18,7 +18,8 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// withPassword enables authentication, and returns the configuration of a user who may use only "key".
+// withPassword enables authentication, and returns the configuration of a user who may use "key" and "lock",
+// but not the key of the probes.
 func withPassword(t *testing.T, c *cluster) func(*clientv3.Config) {
 	ctx, admin := t.Context(), c.direct
 	for _, name := range []string{"root", "user"} {
@@ -29,7 +30,7 @@ func withPassword(t *testing.T, c *cluster) func(*clientv3.Config) {
 		_, err = admin.UserGrantRole(ctx, name, name)
 		require.NoError(t, err)
 	}
-	_, err := admin.RoleGrantPermission(ctx, "user", "key", "", clientv3.PermissionType(clientv3.PermReadWrite))
+	_, err := admin.RoleGrantPermission(ctx, "user", "key", "m", clientv3.PermissionType(clientv3.PermReadWrite))
 	require.NoError(t, err)
 	_, err = admin.AuthEnable(ctx)
 	require.NoError(t, err)

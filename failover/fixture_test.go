@@ -7,6 +7,7 @@ import (
 	"path"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -87,11 +88,11 @@ func (c *cluster) dial(ctx context.Context, endpoint string) (net.Conn, error) {
 func (c *cluster) inUse(client *clientv3.Client) *member {
 	c.t.Helper()
 	c.forget()
-	_, err := client.Get(c.t.Context(), "key")
+	_, err := client.Get(c.t.Context(), "key", clientv3.WithCountOnly())
 	require.NoError(c.t, err)
 	etcdtest.Settle()
-	i := slices.IndexFunc(c.members, func(m *member) bool { return m.count("Range") > 0 })
-	require.Equal(c.t, 1, c.count("Range"))
+	i := slices.IndexFunc(c.members, func(m *member) bool { return m.count("inUse") > 0 })
+	require.Equal(c.t, 1, c.count("inUse"))
 	c.forget()
 	return c.members[i]
 }
@@ -144,8 +145,9 @@ func only(f fault, kinds ...string) fault {
 var frozen = slow(forever)
 
 type member struct {
-	endpoint string
-	server   *grpc.Server
+	endpoint  string
+	server    *grpc.Server
+	elections atomic.Uint64 // added to the term in responses
 
 	mu       sync.Mutex // guards the fields below
 	listener *bufconn.Listener
@@ -216,9 +218,13 @@ func (m *member) serveRequest(ctx context.Context, req any, info *grpc.UnaryServ
 	case *pb.RangeRequest:
 		if string(req.Key) == "health" {
 			kind = "probe"
+		} else if string(req.Key) == "key" && req.CountOnly {
+			kind = "inUse"
 		}
 	case *pb.TxnRequest:
-		if txn.IsTxnReadonly(req) {
+		if len(req.Compare)+len(req.Success)+len(req.Failure) == 0 {
+			kind = "probe"
+		} else if txn.IsTxnReadonly(req) {
 			kind = "read-only Txn"
 		}
 	}
@@ -226,7 +232,11 @@ func (m *member) serveRequest(ctx context.Context, req any, info *grpc.UnaryServ
 	if err := m.hold(ctx, kind); err != nil {
 		return nil, err
 	}
-	return serve(ctx, req)
+	resp, err := serve(ctx, req)
+	if err == nil {
+		resp.(interface{ GetHeader() *pb.ResponseHeader }).GetHeader().RaftTerm += m.elections.Load()
+	}
+	return resp, err
 }
 
 func (m *member) serveStream(service any, s grpc.ServerStream, info *grpc.StreamServerInfo, serve grpc.StreamHandler) error {

@@ -144,21 +144,6 @@ func TestMove_MemberThatAnswersProbesButFailsWrites(t *testing.T) {
 	}
 }
 
-func TestMove_AsSoonAsAnElectionIsOver(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T, c *cluster) {
-		client := c.client()
-		leader := c.inUse(client)
-		c.setAll(frozen)
-		const election = 2 * time.Second
-		time.AfterFunc(election, func() {
-			for _, m := range c.except(leader) {
-				m.set(nil)
-			}
-		})
-		within(t, election+moveTime, get(client))
-	})
-}
-
 // A large response may hold up the probes on its connection, whichever member sends it.
 func TestMove_ReadThatSlowsDownEachMemberSucceeds(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {

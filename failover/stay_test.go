@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
@@ -64,27 +63,6 @@ func TestStay_SlowWritesEverywhereTryEachMemberOnce(t *testing.T) {
 		require.Equal(t, 30, c.count("Range"))
 		require.Equal(t, 2, c.count("Watch"), "each move opens the stream again")
 	})
-}
-
-func TestStay_Election(t *testing.T) {
-	for name, f := range map[string]fault{"Waits": frozen, "Refuses": refusing(rpctypes.ErrGRPCNoLeader)} {
-		t.Run(name, func(t *testing.T) {
-			inVirtualTime(t, func(t *testing.T, c *cluster) {
-				client := c.client()
-				m := c.inUse(client)
-				// Probes require no leader, so they wait for one.
-				c.setAll(func(kind string) (time.Duration, error) {
-					if kind == "probe" {
-						return frozen(kind)
-					}
-					return f(kind)
-				})
-				time.AfterFunc(1100*time.Millisecond, func() { c.setAll(nil) })
-				require.Zero(t, load(t, 20, 250*time.Millisecond, 2*time.Second, get(client)))
-				require.Same(t, m, c.inUse(client))
-			})
-		})
-	}
 }
 
 func TestStay_ProbesDuringAnOutageAreFewAndEndWithIt(t *testing.T) {

@@ -19,7 +19,8 @@ type builder struct{}
 func (builder) Name() string { return balancerName }
 
 func (builder) Build(cc balancer.ClientConn, opts balancer.BuildOptions) balancer.Balancer {
-	s := &selector{probe: probe}
+	s := new(selector)
+	s.probe, s.readTerm = s.sendProbe, s.sendEmptyTxn
 	return &connections{base.NewBalancerBuilder(balancerName, picker{s}, base.Config{}).Build(cc, opts), s}
 }
 
@@ -60,8 +61,7 @@ func (p picker) Build(info base.PickerBuildInfo) balancer.Picker {
 }
 
 func (p picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
-	st, c := p.selector.current.Load(), callOf(info.Ctx)
-	detach := c.attach(st)
+	st, detach := p.selector.route(callOf(info.Ctx))
 	if !timed(info.FullMethodName) {
 		return balancer.PickResult{SubConn: st.conn, Done: func(balancer.DoneInfo) { detach() }}, nil
 	}

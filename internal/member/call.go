@@ -8,8 +8,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// errMoved looks like a lost connection, after which the library and etcd's client send again.
-var errMoved = status.Error(codes.Unavailable, "concurrency: the client has moved to another member")
+// errBrokenOff looks like a lost connection, after which the library and etcd's client send again.
+var errBrokenOff = status.Error(codes.Unavailable, "concurrency: broken off after a change of the member or of etcd's leader")
 
 // A call is a request or a stream that may be broken off. An interceptor puts it into the context, where
 // the picker finds it.
@@ -17,7 +17,10 @@ type call struct {
 	ctx      context.Context
 	cancel   context.CancelCauseFunc
 	isStream bool
-	stay     atomic.Pointer[stay] // during which it was sent
+
+	// The picker sets these.
+	stay     atomic.Pointer[stay]
+	inFlight atomic.Pointer[inFlight]
 }
 
 type callKey struct{}
@@ -35,23 +38,26 @@ func callOf(ctx context.Context) *call {
 	return c
 }
 
-// attach has the call broken off when the client moves, unless detach is called first.
-func (c *call) attach(st *stay) (detach func() bool) {
+// route returns the stay for a call, and has the call broken off with its group unless detach is called first.
+func (s *selector) route(c *call) (st *stay, detach func() bool) {
 	if c == nil {
-		return func() bool { return false }
+		return s.current.Load(), func() bool { return false }
 	}
-	c.stay.Store(st)
-	until := st.requests
+	group := &s.inFlight.requests
 	if c.isStream {
-		until = st.streams
+		group = &s.inFlight.streams
 	}
-	return context.AfterFunc(until.ctx, func() { c.cancel(errMoved) })
+	brokenOff := group.join() // first, or a call could go to the old member and miss the move
+	st = s.current.Load()
+	c.stay.Store(st)
+	c.inFlight.Store(&s.inFlight)
+	return st, context.AfterFunc(brokenOff, func() { c.cancel(errBrokenOff) })
 }
 
-// explain returns errMoved in place of the error of a call that was broken off.
+// explain returns errBrokenOff in place of the error of a call that was broken off.
 func (c *call) explain(err error) error {
-	if err != nil && context.Cause(c.ctx) == errMoved {
-		return errMoved
+	if err != nil && context.Cause(c.ctx) == errBrokenOff {
+		return errBrokenOff
 	}
 	return err
 }

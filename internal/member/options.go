@@ -5,8 +5,9 @@
 // safe to send again. So no request of the program serves as a probe, and a cluster that is slow as a
 // whole gets no request twice.
 //
-// stay.go, selector.go and compare.go decide, and need no connection. balancer.go and probe.go connect
-// them to gRPC. request.go and stream.go have the interceptors, and call.go links those to the balancer.
+// stay.go, selector.go, compare.go and inflight.go decide, and need no connection. balancer.go and probe.go
+// connect them to gRPC. request.go and stream.go have the interceptors, and call.go links those to the
+// balancer.
 package member
 
 import "google.golang.org/grpc"

@@ -16,17 +16,30 @@ import (
 // probeTimeout ends a probe that got lost, for instance behind a proxy.
 const probeTimeout = 5 * time.Second
 
-// probe reports whether a member answers a linearizable read, which takes a leader with a quorum. It reads
-// the same key as etcd's own health check. It passes no interceptor, so it causes no login and no warning of
-// the client.
-func probe(ctx context.Context, member balancer.SubConn) bool {
+// sendProbe reports whether a member answers a linearizable read, which takes a leader with a quorum. It reads
+// the same key as etcd's own health check.
+func (s *selector) sendProbe(ctx context.Context, conn balancer.SubConn) bool {
+	read := &pb.RangeRequest{Key: []byte("health"), CountOnly: true}
+	return isAnswer(s.invoke(ctx, conn, "/etcdserverpb.KV/Range", read, new(pb.RangeResponse)))
+}
+
+// sendEmptyTxn asks a member for nothing but a header, which a probe without permission doesn't get.
+func (s *selector) sendEmptyTxn(ctx context.Context, conn balancer.SubConn) {
+	_ = s.invoke(ctx, conn, "/etcdserverpb.KV/Txn", new(pb.TxnRequest), new(pb.TxnResponse))
+}
+
+// invoke sends a request to one member. It passes no interceptor, so it causes no login and no warning of the
+// client. pb.NewKVClient can't do that before version 3.7.
+func (s *selector) invoke(ctx context.Context, conn balancer.SubConn, method string, req any, resp response) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	conn, release := member.GetOrBuildProducer(connOf{})
+	direct, release := conn.GetOrBuildProducer(connOf{})
 	defer release()
-	read := &pb.RangeRequest{Key: []byte("health"), CountOnly: true}
-	// pb.NewKVClient takes no interface before 3.7.
-	return isAnswer(conn.(grpc.ClientConnInterface).Invoke(ctx, "/etcdserverpb.KV/Range", read, new(pb.RangeResponse)))
+	err := direct.(grpc.ClientConnInterface).Invoke(ctx, method, req, resp)
+	if conn == s.current.Load().conn {
+		s.inFlight.observe(resp.GetHeader())
+	}
+	return err
 }
 
 // isAnswer reports whether the result of a probe shows that the member works. A member checks the token and

@@ -10,28 +10,34 @@ import (
 	"example.com/etcd/concurrency/internal/contexts"
 )
 
-// maxMoves is how often a read is broken off. A large response may itself be what delays the probes, and
+// maxResends is how often a read is broken off and sent again. A large response may itself be what delays the probes, and
 // would then never arrive.
-const maxMoves = 2
+const maxResends = 2
 
-// interceptRequest decides what happens to a request in flight when the client moves.
+type response interface{ GetHeader() *pb.ResponseHeader }
+
+// interceptRequest decides what happens to a request in flight when the client moves or etcd's leader changes.
 func interceptRequest(
 	ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 ) error {
-	sendUntilMove := func() error {
+	sendBreakable := func() error {
 		c := newCall(ctx, false)
 		defer c.cancel(nil)
-		return c.explain(invoke(c.ctx, method, req, resp, cc, opts...))
+		err := invoke(c.ctx, method, req, resp, cc, opts...)
+		if r, ok := resp.(response); ok && err == nil && c.inFlight.Load() != nil {
+			c.inFlight.Load().observe(r.GetHeader())
+		}
+		return c.explain(err)
 	}
 	switch {
 	case harmless(req):
-		for range maxMoves {
-			if err := sendUntilMove(); err != errMoved {
+		for range maxResends {
+			if err := sendBreakable(); err != errBrokenOff {
 				return err
 			}
 		}
 	case repeatedByLibrary(ctx, req):
-		return sendUntilMove() // the library has to know that it may be applied twice
+		return sendBreakable() // the library has to know that it may be applied twice
 	}
 	return invoke(ctx, method, req, resp, cc, opts...)
 }

@@ -9,8 +9,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc/balancer"
-
-	"example.com/etcd/concurrency/internal/retry"
 )
 
 const (
@@ -36,9 +34,12 @@ func notAvoided(members []member) []member {
 
 // A selector chooses the member that a client uses.
 type selector struct {
-	probe   prober
-	current atomic.Pointer[stay] // nil before the first connection
-	running sync.WaitGroup
+	probe    prober
+	readTerm func(context.Context, balancer.SubConn) // and passes it to inFlight
+
+	current  atomic.Pointer[stay] // nil before the first connection
+	inFlight inFlight
+	running  sync.WaitGroup
 
 	mu      sync.Mutex // guards the fields below, and changes of current
 	members []member
@@ -51,18 +52,15 @@ func (s *selector) setConnected(conns []balancer.SubConn) {
 	defer s.mu.Unlock()
 	members := make([]member, len(conns))
 	for i, conn := range conns {
-		if members[i].conn = conn; s.index(conn) >= 0 {
-			members[i] = s.members[s.index(conn)]
+		members[i].conn = conn
+		if known := s.index(conn); known >= 0 {
+			members[i].left = s.members[known].left
 		}
 	}
 	s.members = members
-	switch st := s.current.Load(); {
-	case len(members) == 0:
-	case st == nil:
-		s.current.Store(newStay(anyOf(members).conn, newScope(), newScope()))
-	case s.index(st.conn) < 0:
+	if st := s.current.Load(); len(members) > 0 && (st == nil || s.index(st.conn) < 0) {
 		// What is in flight has either failed, or may finish because the connection is closed gracefully.
-		s.current.Store(newStay(anyOf(members).conn, st.requests, st.streams))
+		s.current.Store(newStay(anyOf(members).conn))
 	}
 	s.restart()
 }
@@ -118,21 +116,29 @@ func (s *selector) supervise(ctx context.Context, st *stay, others []member) {
 		if took > slow {
 			slowUntil = time.Now()
 		}
-		if failure != nil && failure.After(slowUntil) {
-			// The member answers probes but fails requests. Perhaps all do, so each gets one try, and no
-			// request is sent twice.
-			limited, cancel := context.WithTimeout(ctx, st.stalledAfter())
-			to, ok := s.probe.quickest(limited, notAvoided(others))
-			cancel()
-			if ok && s.move(ctx, to, false) {
-				return
-			}
+		if failure != nil && failure.After(slowUntil) && s.tryAnother(ctx, others, st.stalledAfter()) {
+			return
 		}
 		if ctx.Err() != nil {
 			st.suspect() // the next supervisor begins again
+			return
 		}
-		retry.Sleep(ctx, min(max(4*took, minRest), maxRest))
+		rest, cancel := context.WithTimeout(ctx, min(max(4*took, minRest), maxRest))
+		if took > headStart { // the probe may have waited for an election
+			s.readTerm(rest, st.conn)
+		}
+		<-rest.Done()
+		cancel()
 	}
+}
+
+// tryAnother leaves a member that answers probes but fails requests, and reports whether it has. All members
+// may be like that, so each gets one try, and no request is sent twice.
+func (s *selector) tryAnother(ctx context.Context, others []member, timeout time.Duration) bool {
+	limited, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	to, ok := s.probe.quickest(limited, notAvoided(others))
+	return ok && s.move(ctx, to, false)
 }
 
 // move makes the client use another member. It reports false if ctx has ended, because the members have
@@ -144,15 +150,12 @@ func (s *selector) move(ctx context.Context, to member, withRequests bool) bool 
 	if ctx.Err() != nil {
 		return false
 	}
-	old := s.current.Load()
+	old := s.current.Swap(newStay(to.conn))
 	s.members[s.index(old.conn)].left = time.Now()
-	requests := old.requests
+	s.inFlight.streams.breakOff()
 	if withRequests {
-		requests = newScope()
-		defer old.requests.end()
+		s.inFlight.requests.breakOff()
 	}
-	s.current.Store(newStay(to.conn, requests, newScope()))
-	old.streams.end()
 	s.restart()
 	return true
 }

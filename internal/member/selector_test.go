@@ -1,6 +1,7 @@
 package member
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,7 +15,7 @@ import (
 
 // using returns a selector that uses the first of the members.
 func using(t *testing.T, conns ...balancer.SubConn) *selector {
-	s := &selector{probe: timedProbe}
+	s := &selector{probe: timedProbe, readTerm: func(context.Context, balancer.SubConn) {}}
 	t.Cleanup(s.close)
 	s.setConnected(conns[:1])
 	s.setConnected(conns)
@@ -42,13 +43,14 @@ func TestSelector_WhichResultsMakeItLeaveAMemberThatAnswersProbes(t *testing.T) 
 			synctest.Test(t, func(t *testing.T) {
 				s := using(t, &timedConn{latency: ms}, &timedConn{latency: ms})
 				st := s.current.Load()
+				requests, streams := s.inFlight.requests.join(), s.inFlight.streams.join()
 				response := st.expect()
 				time.Sleep(test.after)
 				response.end(test.err)
 				time.Sleep(time.Second)
 				require.Equal(t, test.moves, s.current.Load() != st)
-				require.Equal(t, test.moves, st.streams.ctx.Err() != nil)
-				require.NoError(t, st.requests.ctx.Err())
+				require.Equal(t, test.moves, streams.Err() != nil)
+				require.NoError(t, requests.Err())
 			})
 		})
 	}
@@ -58,13 +60,13 @@ func TestSelector_BeginsAgainWhenAMemberConnects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second, healthy := &timedConn{latency: never}, &timedConn{latency: never}, &timedConn{latency: ms}
 		s := using(t, first, second)
-		st := s.current.Load()
-		st.suspect()
+		requests := s.inFlight.requests.join()
+		s.current.Load().suspect()
 		time.Sleep(time.Second)
 		s.setConnected([]balancer.SubConn{first, second, healthy})
 		time.Sleep(100 * ms)
 		require.Same(t, healthy, s.current.Load().conn)
-		require.Error(t, st.requests.ctx.Err())
+		require.Error(t, requests.Err())
 	})
 }
 
@@ -75,13 +77,13 @@ func TestSelector_LostConnectionBreaksNothingOffAndAvoidsAFormerMember(t *testin
 			s := using(t, frozen, quick, slow)
 			s.current.Load().suspect()
 			time.Sleep(time.Second)
-			st := s.current.Load()
-			require.Same(t, quick, st.conn)
+			require.Same(t, quick, s.current.Load().conn)
+			requests, streams := s.inFlight.requests.join(), s.inFlight.streams.join()
 
 			s.setConnected([]balancer.SubConn{frozen, slow})
 			require.Same(t, slow, s.current.Load().conn)
-			require.NoError(t, st.requests.ctx.Err())
-			require.NoError(t, st.streams.ctx.Err())
+			require.NoError(t, requests.Err())
+			require.NoError(t, streams.Err())
 		}
 	})
 }

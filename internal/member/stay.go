@@ -1,7 +1,6 @@
 package member
 
 import (
-	"context"
 	"errors"
 	"sync/atomic"
 	"time"
@@ -23,27 +22,14 @@ const (
 
 // A stay is the time during which the client uses one member. It collects what speaks against the member.
 type stay struct {
-	conn              balancer.SubConn
-	requests, streams scope // end when those in flight are to be broken off
-
+	conn      balancer.SubConn
 	suspected chan struct{}             // has a token if the members are to be compared
 	failure   atomic.Pointer[time.Time] // when the request that failed last was sent
 	usual     atomic.Int64              // a moving average of the latency, which may miss a concurrent sample
 }
 
-// A scope is a context with the function that ends it.
-type scope struct {
-	ctx context.Context
-	end context.CancelFunc
-}
-
-func newScope() scope {
-	ctx, end := context.WithCancel(context.Background())
-	return scope{ctx, end}
-}
-
-func newStay(conn balancer.SubConn, requests, streams scope) *stay {
-	return &stay{conn: conn, requests: requests, streams: streams, suspected: make(chan struct{}, 1)}
+func newStay(conn balancer.SubConn) *stay {
+	return &stay{conn: conn, suspected: make(chan struct{}, 1)}
 }
 
 func (st *stay) overdueAfter() time.Duration {

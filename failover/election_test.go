@@ -1,0 +1,93 @@
+package failover_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/etcdtest"
+)
+
+// elect lets the leader fail. The members lose the writes that they get before the election is over, and keep
+// reads waiting until then.
+func (c *cluster) elect(d time.Duration) {
+	over := time.Now().Add(d)
+	c.setAll(func(kind string) (time.Duration, error) {
+		if left := time.Until(over); left <= 0 || kind != "Put" && kind != "Txn" {
+			return left, nil
+		}
+		return 7 * time.Second, rpctypes.ErrGRPCTimeout
+	})
+	for _, m := range c.members {
+		m.elections.Add(1)
+	}
+}
+
+func TestElection_LocksAreSentAgainAndWritesAreNot(t *testing.T) {
+	for name, test := range map[string]struct {
+		election time.Duration // over before a hedge
+		password bool
+	}{
+		"Crash":             {400 * time.Millisecond, false},
+		"CrashWithPassword": {400 * time.Millisecond, true},
+		"HandOver":          {10 * time.Millisecond, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, c *cluster) {
+				var configure []func(*clientv3.Config)
+				if test.password {
+					configure = append(configure, withPassword(t, c))
+				}
+				client := c.client(configure...)
+				locks := newLocks(t, client)
+				within(t, moveTime, lock(locks))
+				m := c.inUse(client)
+
+				c.elect(test.election)
+				write := etcdtest.Go(func() error { return put(client)(t.Context()) })
+				within(t, test.election+moveTime, lock(locks))
+				require.Same(t, m, c.inUse(client))
+				require.ErrorIs(t, write.Wait(t), rpctypes.ErrTimeout)
+			})
+		})
+	}
+}
+
+func TestElection_ClientLeavesAFrozenLeaderAsSoonAsItIsOver(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client()
+		leader := c.inUse(client)
+		c.setAll(frozen)
+		const election = 2 * time.Second
+		time.AfterFunc(election, func() {
+			for _, m := range c.except(leader) {
+				m.set(nil)
+			}
+		})
+		within(t, election+moveTime, get(client))
+	})
+}
+
+func TestElection_CausesNoMove(t *testing.T) {
+	for name, f := range map[string]fault{"Waits": frozen, "Refuses": refusing(rpctypes.ErrGRPCNoLeader)} {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, c *cluster) {
+				client := c.client()
+				m := c.inUse(client)
+				// Probes require no leader, so they wait for one.
+				c.setAll(func(kind string) (time.Duration, error) {
+					if kind == "probe" {
+						return frozen(kind)
+					}
+					return f(kind)
+				})
+				time.AfterFunc(1100*time.Millisecond, func() { c.setAll(nil) })
+				require.Zero(t, load(t, 20, 250*time.Millisecond, 2*time.Second, get(client)))
+				require.Same(t, m, c.inUse(client))
+			})
+		})
+	}
+}

@@ -1,0 +1,52 @@
+package member
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// inFlight breaks off the calls of one client.
+type inFlight struct {
+	requests, streams group
+	term              atomic.Uint64 // of etcd's leader in the latest response; zero before the first
+}
+
+// observe has the requests sent again if a response of the member in use shows that there was an election. A
+// member forwards writes to the leader that it knows. If that one has failed they are lost, and the member
+// says so only after its timeout of 7 s.
+func (f *inFlight) observe(header *pb.ResponseHeader) {
+	if term := header.GetRaftTerm(); term != 0 {
+		if old := f.term.Swap(term); old != 0 && term > old {
+			f.requests.breakOff()
+		}
+	}
+}
+
+// A group is the calls that are broken off together. The zero value is ready for use.
+type group struct {
+	mu     sync.Mutex // guards the fields below
+	ctx    context.Context
+	cancel context.CancelFunc
+}
+
+// join returns a context that ends with the next breakOff.
+func (g *group) join() context.Context {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.ctx == nil {
+		g.ctx, g.cancel = context.WithCancel(context.Background())
+	}
+	return g.ctx
+}
+
+func (g *group) breakOff() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.ctx != nil {
+		g.cancel()
+		g.ctx = nil
+	}
+}
