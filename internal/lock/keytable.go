@@ -2,6 +2,7 @@ package lock
 
 import (
 	"sync"
+	"sync/atomic"
 	"weak"
 
 	v3 "go.etcd.io/etcd/client/v3"
@@ -13,8 +14,9 @@ import (
 // A keyTable has the state of the keys of one lease on one client. All sessions with that lease and
 // client share it. Otherwise one of them would delete the keys of another as leftovers.
 type keyTable struct {
-	client *perclient.State // kept alive, because the table is found through it
-	peers  *tablesByClient  // all tables of the lease; guarded by tables.mu
+	client  *perclient.State // kept alive, because the table is found through it
+	peers   *tablesByClient  // all tables of the lease; guarded by tables.mu
+	adopted atomic.Bool      // a session has taken the lease over, instead of being granted it
 
 	clientID, firstSuffix string // see suffix.go
 	local                 localQueues
@@ -83,7 +85,9 @@ func (t *keyTable) usedByPeer(key string) bool {
 	tables.mu.Lock()
 	defer tables.mu.Unlock()
 	for _, peer := range t.peers.All() {
-		if peer != t && !peer.client.Closed.Load() && peer.uses(key) {
+		// Two clients that were both granted the ID use different clusters, as parallel tests do.
+		sameLease := t.adopted.Load() || peer.adopted.Load()
+		if peer != t && sameLease && !peer.client.Closed.Load() && peer.uses(key) {
 			return true
 		}
 	}

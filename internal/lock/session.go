@@ -74,9 +74,13 @@ type SessionGroup struct {
 }
 
 func (g *SessionGroup) newSession(l *lease.Lease, identity string) Session {
+	table := tableOf(l.PerClient(), l.ID())
+	if l.AdoptedAt() != 0 {
+		table.adopted.Store(true)
+	}
 	return Session{
 		lease: l, id: l.ID(), hexID: HexID(l.ID()), identity: identity,
-		table: tableOf(l.PerClient(), l.ID()), sweeper: &sweeper{}, searches: &searches{}, group: g,
+		table: table, sweeper: &sweeper{}, searches: &searches{}, group: g,
 	}
 }
 

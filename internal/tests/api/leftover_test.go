@@ -116,24 +116,25 @@ func TestLeftovers_BehindManyWaiters(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runService(t, func(t *testing.T, s *service) {
 				p := s.process("process")
-				useTogether(t, 1, func(name string) holder { return tc.left(t, p, name) })
+				useTogether(t, 1, func(string) holder { return tc.left(t, p, "queue") })
 				txns, _ := p.sent()
 				s.repeat(txns[:1])
 				var rivals []*etcdtest.Call
 				for range 20 {
-					rival := lockOf(session(t, s.outside), "lock")
+					rival := lockOf(session(t, s.outside), "queue")
 					rivals = append(rivals, startBlocked(t, t.Context(), func(ctx context.Context) error {
 						return rival.during(ctx, func(context.Context) error { return nil })
 					}))
 				}
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second) // it need not wait until the leftover is found
 				defer cancel()
-				if h := tc.next(t, p, "lock"); tc.try {
+				if h := tc.next(t, p, "queue"); tc.try {
 					require.ErrorIs(t, h.try(ctx), concurrency.ErrLocked)
 				} else {
 					require.ErrorIs(t, h.take(ctx), context.DeadlineExceeded)
 				}
 				s.Sleep(10 * time.Second)
+				require.Empty(t, etcdtest.Keys(t, s.outside, "queue/"))
 				for _, rival := range rivals {
 					require.NoError(t, promptly(t, rival))
 				}
