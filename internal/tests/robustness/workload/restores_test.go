@@ -1,0 +1,42 @@
+package workload
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"example.com/etcd/concurrency/internal/tests/robustness/history"
+)
+
+func TestHeldAgain(t *testing.T) {
+	const s = time.Second
+	found := func(deleted time.Duration, evicted bool) bool {
+		h := history.History{
+			{Life: &history.Life{Name: "a", Token: 5, Created: s, Deleted: 6, Gone: deleted}},
+			{Life: &history.Life{Name: "a", Token: 5, Created: 20 * s, Revived: true}},
+			{Hold: &history.Hold{Name: "a", Token: 5, Start: 21 * s, End: 22 * s}},
+		}
+		if evicted {
+			h = append(h, history.Record{Loss: &history.Loss{Name: "a", Token: 5, At: deleted}})
+		}
+		return len(oneNode(Plan{TTLs: []int{6}}).heldAgain(h)) > 0
+	}
+	assert.True(t, found(19*s, false), "it has deleted the key itself")
+	assert.True(t, found(10*s, true), "it had the time to notice the eviction")
+	assert.False(t, found(19*s, true))
+}
+
+func TestStuckCalls(t *testing.T) {
+	life := func(token, lease int64) history.Record {
+		return history.Record{Life: &history.Life{Name: "a", Token: token, Lease: lease}}
+	}
+	stuck := func(h ...history.Record) bool {
+		h = append(h, history.Record{Call: &history.Call{Op: "Acquire", Name: "a", Lease: 1, Return: time.Minute}})
+		return len(oneNode(Plan{TTLs: []int{6}}).stuckCalls(h)) > 0
+	}
+	assert.True(t, stuck(), "behind nothing")
+	assert.True(t, stuck(life(4, 1), life(5, 2), life(6, 1)), "behind a key of its own session")
+	assert.False(t, stuck(life(5, 2), life(6, 1)), "behind another session")
+	assert.False(t, stuck(life(4, 1), history.Record{Hold: &history.Hold{Name: "a", End: time.Minute}}), "behind a holder")
+}
