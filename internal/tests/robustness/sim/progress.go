@@ -172,7 +172,14 @@ func checkProgress(r *workload.Run, ctx context.Context, rnd *rand.Rand) string 
 }
 
 // possibleTurns returns how often the lock can change hands in a window. Each time takes a round trip.
-func (p Plan) possibleTurns() int { return int(p.Window / (p.Demands[0].Hold + p.Trip)) }
+// Where crowds of readers are in the queue it takes three, because the next one reads and watches again.
+func (p Plan) possibleTurns() int {
+	handOver := p.Trip
+	if slices.ContainsFunc(p.Demands, func(d workload.Demand) bool { return slices.Contains(d.Kinds, "r") }) {
+		handOver *= 3
+	}
+	return int(p.Window / (p.Demands[0].Hold + handOver))
+}
 
 // judgeShares requires that the demands for one lock use half of its time, and that each gets half of an equal share.
 func judgeShares(p Plan, turns []int) string {
@@ -197,14 +204,14 @@ func judgeSuccesses(p Plan, turns []int) string {
 	return ""
 }
 
-// judgeKinds requires that the common kind of a mixed overload gets a quarter of the possible turns, and the
-// rare kind a fifth of its share of them. That is little, because the order of the calls is random.
+// judgeKinds requires that the common kind of a mixed overload gets a third of the possible turns, and the
+// rare kind half of its share of them.
 func judgeKinds(p Plan, turns []int) string {
 	var got [2]int
 	for i, n := range turns {
 		got[i%2] += n
 	}
-	for i, least := range []int{p.possibleTurns() / 4, p.possibleTurns() / (5 * oneIn)} {
+	for i, least := range []int{p.possibleTurns() / 3, p.possibleTurns() / (2 * oneIn)} {
 		if got[i] < least {
 			return fmt.Sprintf("calls of kind %q got %d turns instead of at least %d", p.Demands[i].Kinds[0], got[i], least)
 		}
