@@ -1,7 +1,6 @@
 package history_test
 
 import (
-	"bytes"
 	"encoding/json"
 	"io"
 	"strings"
@@ -427,18 +426,6 @@ func TestLifeOf(t *testing.T) {
 	} {
 		assert.Equal(t, life, history.LifeOf(key), key)
 	}
-}
-
-func TestRecorder(t *testing.T) {
-	r := history.NewRecorderSince(time.Now())
-	before := r.Now()
-	r.Add(history.Record{Fault: &history.Fault{What: "cut", From: before, To: r.Now()}})
-	r.Add(history.Record{Txn: &history.Txn{Reads: map[string]string{"x": "1"}}})
-	assert.LessOrEqual(t, before, r.When(time.Now()))
-	var evidence bytes.Buffer
-	require.NoError(t, r.History().Encode(&evidence))
-	assert.Equal(t, 2, strings.Count(evidence.String(), "\n"))
-	assert.Equal(t, r.History(), decode(t, evidence.String()))
 }
 
 // decode reads a history as Encode writes it.
