@@ -181,6 +181,22 @@ func TestMutex_Accessors(t *testing.T) {
 	})
 }
 
+func TestMutex_SiblingOfWaiterGivesUp(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	l := newLockTest(t)
+	held := l.held(t)
+	call := l.waiting(t, ctx, l.mutex, 2)
+	short, cancel := context.WithCancel(ctx)
+	other := l.waiting(t, short, l.handle(), 2)
+	cancel()
+	require.Equal(t, context.Canceled, other.Wait(t))
+	l.waitKeys(t, 2)
+	require.NoError(t, held.Unlock(ctx))
+	require.NoError(t, call.Wait(t))
+	require.True(t, l.owns(t, l.mutex))
+}
+
 func TestMutex_BothSiblingsGiveUp(t *testing.T) {
 	t.Parallel()
 	l := newLockTest(t)
