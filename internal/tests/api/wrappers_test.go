@@ -163,8 +163,9 @@ func useLocks(ctx context.Context, t *testing.T, name string, a, b wrappedProgra
 	for _, opt := range []concurrency.LockOption{concurrency.MaxWait(time.Minute), concurrency.Shared(), concurrency.Permits(2)} {
 		held, err := a.locks.Acquire(ctx, name, opt)
 		require.NoError(t, err)
-		require.ErrorIs(t, b.locks.Do(ctx, name, nothing, concurrency.MaxWait(0)), concurrency.ErrLocked)
-		require.NoError(t, held.Release(ctx))
+		err = b.locks.Do(ctx, name, nothing, concurrency.MaxWait(0))
+		require.NoError(t, held.Release(ctx)) // first, because Close would wait for it after a failure
+		require.ErrorIs(t, err, concurrency.ErrLocked)
 		require.NoError(t, b.locks.Do(ctx, name, nothing, opt))
 	}
 	var callers sync.WaitGroup
