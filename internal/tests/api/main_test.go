@@ -19,6 +19,7 @@ import (
 
 func TestMain(m *testing.M) {
 	flag.Parse()
+	etcdtest.Economize()
 	// Most tests wait for a lease or an answer, so more of them can run in parallel than there are processors.
 	// The flag -parallel takes precedence.
 	fuzzing := flag.Lookup("test.fuzz").Value.String() != "" // each worker has a server of its own

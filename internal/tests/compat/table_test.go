@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 	"example.com/etcd/concurrency/internal/tests/library"
 )
@@ -193,6 +194,7 @@ const parallel = 40
 // TestMain lets more cases run at the same time than there are processors.
 func TestMain(m *testing.M) {
 	flag.Parse()
+	etcdtest.Economize()
 	set := false
 	flag.Visit(func(f *flag.Flag) { set = set || f.Name == "test.parallel" })
 	if !set {
