@@ -5,12 +5,14 @@ import (
 	"slices"
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 // keysPerLease counts the keys below "locks/".
@@ -51,9 +53,7 @@ func TestLeases_OneWithoutARole(t *testing.T) {
 
 func TestLeases_AreLostAndClosedOneByOne(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
-		p := s.process("process")
-		p.client.Username = "service" // which the server does not check
-		locks := openLocks(t, p.client)
+		locks := withRole(s).Locks
 		held := holdMany(t, locks, 0, 100)
 		counts := keysPerLease(t, s.outside)
 		require.InDelta(t, 3.5, len(counts), 0.5, "a lease gets a key or two more while the next one is granted")
@@ -73,4 +73,60 @@ func TestLeases_AreLostAndClosedOneByOne(t *testing.T) {
 		require.NoError(t, locks.Close(t.Context()))
 		etcdtest.WaitLeases(t, s.outside, 0)
 	})
+}
+
+// withRole returns a process whose user seems to have a role.
+func withRole(s *service, opts ...concurrency.SessionOption) *process {
+	p := s.process("process")
+	p.client.Username = "service" // which the server does not check
+	p.Locks = openLocks(s.T(), p.client, opts...)
+	return p
+}
+
+func TestLeases_IdleOnesAreClosed(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		held := holdMany(t, withRole(s).Locks, 0, 90)
+		for _, h := range held[:89] {
+			require.NoError(t, h.Release(t.Context()))
+		}
+		s.Sleep(20 * time.Second)
+		require.Equal(t, 3, countLeases(t, s.outside))
+		s.Sleep(20 * time.Second)
+		require.Equal(t, 2, countLeases(t, s.outside))
+		s.Sleep(5 * time.Minute)
+		require.NoError(t, held[89].Release(t.Context()))
+		s.Sleep(40 * time.Second)
+		require.Equal(t, 1, countLeases(t, s.outside))
+	})
+}
+
+func TestLeases_AreFewOnASlowServer(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := withRole(s, concurrency.WithTTL(6))
+		p.network.SetRoundTrip(virtual.RoundTrip{Min: 400 * time.Millisecond, Max: 400 * time.Millisecond})
+		together(20, func(i int) { holdMany(t, p.Locks, 8*i, 8*i+8) })
+		require.Equal(t, 2, countLeases(t, s.outside))
+	})
+}
+
+// A restart extends the leases that the process has given up meanwhile.
+func TestLeases_LostOnesAreRevokedAfterAnOutage(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		held := holdMany(t, withRole(s).Locks, 0, 50)
+		s.Server().Stop()
+		s.Sleep(70 * time.Second)
+		for _, h := range held {
+			require.ErrorIs(t, h.Release(t.Context()), concurrency.ErrLockLost)
+		}
+		s.Sleep(time.Minute)
+		require.NoError(t, s.Server().Start())
+		s.Sleep(10 * time.Second)
+		require.Equal(t, 1, countLeases(t, s.outside))
+	})
+}
+
+func countLeases(t *testing.T, c *clientv3.Client) int {
+	resp, err := c.Leases(t.Context())
+	require.NoError(t, err)
+	return len(resp.Leases)
 }

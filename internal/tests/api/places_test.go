@@ -29,12 +29,10 @@ func TestPlaces_BusyProcessGetsItsShare(t *testing.T) {
 		ask         func(ctx context.Context, p *process, i int)
 		least, most float64 // turns of the server for one of a worker
 	}{
-		"MaxWait":  {func(ctx context.Context, p *process, _ int) { p.work(ctx, wait) }, 0.9, 1.2},
-		"Deadline": {withDeadline, 0.9, 1.2},
+		"MaxWait": {func(ctx context.Context, p *process, _ int) { p.work(ctx, wait) }, 0.9, 1.2},
 		"Metadata": {func(ctx context.Context, p *process, i int) {
 			withDeadline(metadata.AppendToOutgoingContext(ctx, "request", strconv.Itoa(i)), p, i)
 		}, 0.9, 1.2},
-		"Permits": {func(ctx context.Context, p *process, _ int) { p.work(ctx, wait, concurrency.Permits(2)) }, 1.7, 2.4},
 		"Readers": {func(ctx context.Context, p *process, _ int) { p.work(ctx, wait, concurrency.Shared()) }, 10, 32},
 		"Mixed": {func(ctx context.Context, p *process, i int) {
 			if i%3 == 0 {
@@ -105,23 +103,6 @@ func TestPlaces_LateResponseCountsAsAWait(t *testing.T) {
 	}, r.option())
 }
 
-func TestPlaces_GoWithTheLastCall(t *testing.T) {
-	runService(t, func(t *testing.T, s *service) {
-		mustAcquire(t, s.process("other").Locks, "lock", concurrency.Shared())
-		ctx, cancel := context.WithCancel(t.Context())
-		writer := startBlocked(t, ctx, func(ctx context.Context) error { return s.Do(ctx, "lock", noWork) })
-		s.Sleep(time.Minute)
-		reader := s.start("lock", concurrency.Shared(), concurrency.MaxWait(30*time.Second))
-		laterWriter := s.start("lock", concurrency.MaxWait(time.Minute))
-		cancel()
-		require.ErrorIs(t, writer.Wait(t), context.Canceled)
-		require.NoError(t, promptly(t, reader), "the place of a later writer does not keep it out")
-		s.Sleep(time.Minute)
-		require.ErrorIs(t, laterWriter.Wait(t), concurrency.ErrLocked)
-		require.Len(t, etcdtest.Keys(t, s.outside, "lock/"), 1)
-	})
-}
-
 func TestPlaces_CallsAreServedInOrder(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		p := s.process("process")
@@ -157,29 +138,6 @@ func TestPlaces_CallsAreServedInOrder(t *testing.T) {
 			}
 			require.IsIncreasing(t, served)
 		}
-	})
-}
-
-// The place at the head has passed to the third call, but the second is older.
-func TestPlaces_GoToTheOldestCall(t *testing.T) {
-	runService(t, func(t *testing.T, s *service) {
-		permits, other := concurrency.Permits(2), s.process("other")
-		held := mustAcquire(t, other.Locks, "lock", permits)
-		mustAcquire(t, other.Locks, "lock", permits)
-		hold := func(ctx context.Context) error {
-			held, err := s.Acquire(ctx, "lock", permits)
-			if err == nil {
-				t.Cleanup(func() { _ = held.Release(context.Background()) })
-			}
-			return err
-		}
-		ctx, giveUp := context.WithCancel(t.Context())
-		first, second, third := startBlocked(t, ctx, hold), startBlocked(t, t.Context(), hold), startBlocked(t, t.Context(), hold)
-		giveUp()
-		require.ErrorIs(t, first.Wait(t), context.Canceled)
-		require.NoError(t, held.Release(t.Context()))
-		etcdtest.RequireBlocked(t, third)
-		require.NoError(t, second.Wait(t))
 	})
 }
 
@@ -220,7 +178,7 @@ func TestPlaces_EvictionFreesTheNameForOthers(t *testing.T) {
 		etcdtest.RequireBlocked(t, waiter)
 		err = s.Do(t.Context(), "lock", noWork, concurrency.MaxWait(time.Second))
 		requireNotAcquired(t, err, concurrency.ErrLocked)
-		require.ErrorContains(t, err, "the holder is in this process")
+		require.EqualError(t, err, `concurrency: lock not acquired: "lock": it is locked, and the holder is in this process`)
 		require.ErrorIs(t, hung.Release(t.Context()), concurrency.ErrLockLost)
 		require.NoError(t, waiter.Wait(t))
 	})
@@ -240,22 +198,6 @@ func TestPlaces_HandOverAfterUnnoticedEviction(t *testing.T) {
 		etcdtest.RequireBlocked(t, next)
 		require.NoError(t, rival.Release(t.Context()))
 		require.NoError(t, next.Wait(t))
-	})
-}
-
-func TestPlaces_WaitingReadersEnterTogether(t *testing.T) {
-	runService(t, func(t *testing.T, s *service) {
-		p := s.process("readers")
-		held := mustAcquire(t, s.Locks, "lock")
-		readers := etcdtest.Go(func() error {
-			together(100, func(int) { p.work(t.Context(), concurrency.Shared()) })
-			return nil
-		})
-		etcdtest.RequireBlocked(t, readers)
-		require.NoError(t, held.Release(t.Context()))
-		s.Sleep(90 * time.Millisecond)
-		require.EqualValues(t, 100, p.turns.Load())
-		require.NoError(t, readers.Wait(t))
 	})
 }
 

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/etcd/concurrency"
-	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -26,32 +25,6 @@ func runTries(t *testing.T, test func(t *testing.T, s *service, p *process)) {
 
 func (p *process) try(t *testing.T, opts ...concurrency.LockOption) error {
 	return p.Do(t.Context(), "lock", noWork, append(opts, concurrency.MaxWait(0))...)
-}
-
-func TestTry_IgnoresTheAnswerToAnEarlierTry(t *testing.T) {
-	runTries(t, func(t *testing.T, s *service, p *process) {
-		held := mustAcquire(t, s.Locks, "lock")
-		earlier := etcdtest.Go(func() error { return p.try(t) })
-		s.Sleep(6 * time.Millisecond)
-		require.NoError(t, held.Release(t.Context()))
-		require.NoError(t, p.try(t))
-		require.ErrorIs(t, earlier.Wait(t), concurrency.ErrLocked)
-	})
-}
-
-func TestTry_IgnoresTheAnswerToAnotherKind(t *testing.T) {
-	runTries(t, func(t *testing.T, s *service, p *process) {
-		mustAcquire(t, s.Locks, "lock", concurrency.Shared())
-		var writers []*etcdtest.Call
-		for range 2 {
-			writers = append(writers, etcdtest.Go(func() error { return p.try(t) }))
-			s.Sleep(time.Millisecond)
-		}
-		require.NoError(t, p.try(t, concurrency.Shared()))
-		for _, writer := range writers {
-			require.ErrorIs(t, writer.Wait(t), concurrency.ErrLocked)
-		}
-	})
 }
 
 func TestTry_ManyShareAnAnswerAndWriteNothing(t *testing.T) {

@@ -1,0 +1,46 @@
+package broker
+
+import (
+	"math"
+	"sync"
+	"time"
+)
+
+// halfLife is how quickly a slow response is forgotten.
+const halfLife = 10 * time.Second
+
+// latency records how long etcd has recently taken to apply a write and respond. The zero value is
+// ready to use.
+type latency struct {
+	mu      sync.Mutex
+	latest  time.Duration
+	slowest time.Duration // fades with each later response
+	updated time.Time
+}
+
+// observe records the response to a request that was sent at the given time.
+func (l *latency) observe(sent time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	now := time.Now()
+	fade := math.Exp2(-float64(now.Sub(l.updated)) / float64(halfLife))
+	l.latest, l.updated = now.Sub(sent), now
+	l.slowest = max(l.latest, time.Duration(fade*float64(l.slowest)))
+}
+
+// last returns how long the latest response took.
+func (l *latency) last() time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.latest
+}
+
+// bound returns how long a request may take if it is merely slow, like the recent ones.
+func (l *latency) bound() time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return 3 * l.slowest
+}
+
+// timeout returns after how long a request counts as stuck.
+func (l *latency) timeout() time.Duration { return max(l.bound(), responseWait) }

@@ -1,0 +1,397 @@
+package broker
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"example.com/etcd/concurrency/internal/lock"
+)
+
+const (
+	// maxWaiting bounds the places of a name that are not held yet, because other processes have to wait
+	// for all of them. Only readers and permits reach it.
+	maxWaiting = 32
+	// maxJoining is that bound for calls that keep nobody waiting, see [scheduler.hasRoom]. It only
+	// limits the requests in flight.
+	maxJoining = 1024
+	// overloadFailures is how many calls for a name have to fail before it counts as overloaded.
+	overloadFailures = 8
+)
+
+// A scheduler decides which calls of the process get one name, and when. It outlives sessions, so a
+// goroutine that has lost the lock keeps the others out until it releases it.
+//
+// A call waits in the backlog until it has a place, and holds the lock when that place has reached the
+// head of etcd's queue. The methods in the first part of this file tell the scheduler what has happened,
+// and [scheduler.decide] has to follow each of them. All are called with the mutex of the Broker.
+type scheduler struct {
+	name   string
+	sender sender
+
+	backlog   backlog
+	places    []*place // that are not held yet; all have the same rule
+	holders   []*call
+	releasing int    // former holders whose release is in flight
+	kind      string // of the places, the holders and the former holders
+
+	arrivals    uint64 // the number of the latest call
+	uncontended uint64 // arrivals when a join last found the name free; 0 if a place has had to wait since
+	failures    int    // of calls
+	starving    starvation
+	sawMetadata bool // one of the calls has had gRPC metadata
+}
+
+// A sender sends the requests of places for a scheduler. Its methods do not block.
+type sender interface {
+	// start has the place join and wait in the background. [scheduler.finished] reports the result.
+	start(*place)
+	// interrupt cancels the requests of the place, if it was started.
+	interrupt(*place)
+	// abandon has the ticket of the place deleted, if there is one. No request of it is in flight.
+	abandon(*place)
+	// closed returns the reason why no more locks are handed out, or nil.
+	closed() error
+}
+
+// arrive adds a call. If nobody is in its way, it gets a place and sends the join itself.
+func (s *scheduler) arrive(c *call) {
+	s.arrivals++
+	c.scheduler, c.number = s, s.arrivals
+	s.sawMetadata = s.sawMetadata || c.hasMetadata
+	if s.backlog.len == 0 && s.hasRoom(c, s.occupants()) {
+		s.addPlace(c).callJoins = true
+		return
+	}
+	c.arrived = time.Now()
+	s.backlog.add(c)
+}
+
+// markOverdue is called when the MaxWait of a call has passed. The call still waits for requests in
+// flight, because only their responses show whether the lock is taken, or free, or etcd is unavailable.
+func (s *scheduler) markOverdue(c *call) {
+	c.overdue = true
+	s.backlog.addOverdue(c)
+}
+
+// leave is called when a call gives up.
+func (s *scheduler) leave(c *call, err error) {
+	switch p := c.place; {
+	case c.err != nil: // the scheduler has failed it
+	case p != nil && p.stage == held:
+		s.removeHolder(c)
+		s.drop(p)
+	case p != nil && p.callJoins: // it has not sent the join
+		s.fail(c, err)
+		s.drop(p)
+	default:
+		s.fail(c, err)
+	}
+}
+
+// advance is called when a place has got to the stage.
+func (s *scheduler) advance(p *place, to stage) {
+	if p.stage == leaving || p.stage == to {
+		return
+	}
+	switch {
+	case to == waiting:
+		s.uncontended, p.ahead = 0, p.progress.FirstAhead
+	case to == ready && p.stage == joining:
+		s.uncontended = s.arrivals
+	}
+	p.stage = to
+}
+
+// finished is called when the requests of a place have ended. Without an error the place has joined,
+// and owns reports whether it is at the head of the queue.
+func (s *scheduler) finished(p *place, owns bool, err error) {
+	_, isPanic := err.(*panicked)
+	switch c := p.call; {
+	case p.stage == leaving:
+		s.drop(p)
+	case err == nil && owns:
+		s.advance(p, ready)
+	case err == nil:
+		s.advance(p, waiting)
+		s.start(p)
+	case !isPanic && !c.sharesCredentials(p.joinedAs): // the error may not apply to c
+		s.restart(p)
+	default:
+		if err == lock.ErrLocked {
+			s.refuseAlike(p)
+		}
+		s.fail(c, err)
+		s.drop(p)
+	}
+}
+
+// rejoin is called when a call that was served can't use its place after all.
+func (s *scheduler) rejoin(c *call) {
+	s.removeHolder(c)
+	s.places = append(s.places, c.place)
+	s.restart(c.place)
+}
+
+// beginRelease is called when a holder releases the lock. If handOver is set and the next call can
+// join in the same request, it returns a place for that call.
+func (s *scheduler) beginRelease(holder *call, handOver bool) (successor *place) {
+	s.removeHolder(holder)
+	s.releasing++
+	c := s.next()
+	if handOver && c != nil && c.Rule == holder.Rule && c.Rule != lock.Readers && !c.overdue && !c.hasMetadata &&
+		s.hasRoom(c, s.occupants()-1) {
+		return s.addPlace(c)
+	}
+	return nil
+}
+
+// endRelease is called when a release has a response, or is left to a cleanup. successor is the result
+// of beginRelease, and owns reports whether the release has put it at the head of the queue.
+func (s *scheduler) endRelease(successor *place, owns bool) {
+	s.releasing--
+	switch {
+	case successor == nil:
+	case owns:
+		s.finished(successor, true, nil)
+	default:
+		s.start(successor)
+	}
+}
+
+// decide takes all steps that are possible now.
+func (s *scheduler) decide() {
+	for changed := true; changed; {
+		changed = s.refuseOverdue() || s.reassign() || s.serve() || s.admit()
+	}
+}
+
+// refuseOverdue fails the overdue calls that would have to wait, and reports whether there were any.
+func (s *scheduler) refuseOverdue() (changed bool) {
+	waits := s.anyPlace(waiting)
+	if !waits && len(s.holders) == 0 {
+		return false
+	}
+	for e := s.backlog.overdue.Back(); e != nil; {
+		c := e.Value.(*call)
+		e = e.Prev()
+		alike := !s.backlog.mixed() && (len(s.places) == 0 || s.places[0].rule == c.Rule)
+		if waits || !alike || !s.fits(c.Rule, len(s.holders)+len(s.places)+s.backlog.len-1) {
+			c.behindHolder = !waits
+			s.fail(c, lock.ErrLocked)
+			changed = true
+		}
+	}
+	for _, p := range s.places {
+		if p.stage == waiting && p.call != nil && p.call.overdue {
+			s.fail(p.call, lock.ErrLocked)
+			changed = true
+		}
+	}
+	return changed
+}
+
+// refuseAlike is called when the try of a place has found the name locked. That is also the result for
+// the overdue calls with the same rule, unless they have arrived after the try began.
+func (s *scheduler) refuseAlike(p *place) {
+	for e := s.backlog.overdue.Front(); e != nil; {
+		c := e.Value.(*call)
+		if e = e.Next(); c.Rule == p.rule && c.number <= p.arrivals {
+			s.fail(c, lock.ErrLocked)
+		}
+	}
+}
+
+// reassign passes on a place whose call has gone, or gives it up. It reports whether there was one.
+func (s *scheduler) reassign() bool {
+	i := slices.IndexFunc(s.places, func(p *place) bool { return p.call == nil && p.stage != leaving })
+	if i < 0 {
+		return false
+	}
+	p := s.places[i]
+	switch c := s.heir(p.rule); {
+	case c != nil:
+		s.assign(p, c)
+	case p.stage == ready:
+		s.drop(p)
+	default:
+		p.stage, p.left = leaving, make(chan struct{})
+		s.sender.interrupt(p)
+	}
+	return true
+}
+
+// serve gives the lock to the oldest call if a place is ready, and reports whether one was.
+func (s *scheduler) serve() bool {
+	i := slices.IndexFunc(s.places, func(p *place) bool { return p.stage == ready })
+	if i < 0 {
+		return false
+	}
+	p := s.places[i]
+	for _, other := range s.places {
+		if c := other.call; c != nil && c.number < p.call.number && other.rule == p.rule && !other.callJoins && !p.callJoins {
+			s.assign(other, p.call)
+			s.assign(p, c)
+		}
+	}
+	c := p.call
+	p.callJoins = false
+	if err := cmp.Or(c.ctx.Err(), s.sender.closed()); err != nil {
+		s.fail(c, err)
+		return true
+	}
+	s.removePlace(p)
+	p.stage, c.holderIndex, s.holders = held, len(s.holders), append(s.holders, c)
+	c.signal()
+	return true
+}
+
+// admit gives the next call a new place if there is room, and reports whether there was. An overdue
+// call only tries, and sends that request itself.
+func (s *scheduler) admit() bool {
+	c := s.next()
+	if c == nil || !s.hasRoom(c, s.occupants()) {
+		return false
+	}
+	if p := s.addPlace(c); c.overdue {
+		p.callJoins = true
+	} else {
+		s.start(p)
+	}
+	return true
+}
+
+// next returns the call that gets the next new place, or nil. That is the oldest, unless a rule starves.
+func (s *scheduler) next() *call {
+	for _, r := range s.starving.rules {
+		if c := s.heir(r); c != nil {
+			return c
+		}
+	}
+	return s.backlog.oldest()
+}
+
+// heir returns the call that may have a place with the rule, or nil. Normally that is the oldest call,
+// provided that it has the rule and can wait.
+//
+// In an overload, though, the oldest call is always about to give up, and is followed by a reader or a
+// writer at random. If each change of the kind cost the place, hardly any would reach the head of the
+// queue, and none of the rarer kind. So then the heir is the oldest call that has the rule.
+func (s *scheduler) heir(r lock.Rule) *call {
+	c, oldest := s.backlog.oldestWith(r), s.backlog.oldest()
+	if c == nil || c.overdue || c != oldest && (s.failures < overloadFailures || !oldest.shortOfTime()) {
+		return nil
+	}
+	return c
+}
+
+// hasRoom reports whether the call may get a new place beside so many occupants.
+//
+// maxWaiting protects other processes, so it does not apply to a call that only tries, or that was
+// already there when nobody else waited. No place is added while one is leaving, because the call would
+// take that ticket for a rival's.
+func (s *scheduler) hasRoom(c *call, occupants int) bool {
+	limit := maxWaiting
+	if c.overdue || c.number <= s.uncontended {
+		limit = maxJoining
+	}
+	n := len(s.places)
+	return s.fits(c.Rule, occupants) && n < limit && (n == 0 || s.places[0].rule == c.Rule) && !s.anyPlace(leaving)
+}
+
+// fits reports whether a call with the rule can hold the name together with so many occupants.
+func (s *scheduler) fits(r lock.Rule, occupants int) bool {
+	return occupants == 0 || r.Kind != "" && r.Kind == s.kind && (r.Limit == 0 || occupants < r.Limit)
+}
+
+// occupants returns the number of places, holders and former holders.
+func (s *scheduler) occupants() int { return len(s.places) + len(s.holders) + s.releasing }
+
+func (s *scheduler) idle() bool { return s.backlog.len == 0 && s.occupants() == 0 }
+
+func (s *scheduler) anyPlace(at stage) bool {
+	return slices.ContainsFunc(s.places, func(p *place) bool { return p.stage == at })
+}
+
+// calls returns all waiters and holders.
+func (s *scheduler) calls() []*call {
+	all := slices.Clone(s.holders)
+	for _, p := range s.places {
+		if p.call != nil {
+			all = append(all, p.call)
+		}
+	}
+	return s.backlog.appendTo(all)
+}
+
+// fail ends a call that waits. If it has a place, that stays for [scheduler.reassign].
+func (s *scheduler) fail(c *call, err error) {
+	if c.inBacklog != nil {
+		c.behindHolder = c.behindHolder || !s.fits(c.Rule, len(s.holders))
+		s.backlog.remove(c)
+	} else {
+		c.place.call = nil
+	}
+	c.err = err
+	s.failures++
+	s.starving.failed(c.Rule)
+	c.signal()
+}
+
+// addPlace adds a place that is to join with the credentials of the call.
+func (s *scheduler) addPlace(c *call) *place {
+	p := &place{scheduler: s, rule: c.Rule, joinedAs: c, arrivals: s.arrivals}
+	s.places, s.kind = append(s.places, p), c.Rule.Kind
+	s.assign(p, c)
+	if !c.overdue { // a try does not queue
+		s.starving.placed(c.Rule)
+	}
+	return p
+}
+
+func (s *scheduler) assign(p *place, c *call) {
+	s.backlog.remove(c)
+	p.call, c.place = c, p
+	if p.latestCall.Store(c); !c.sharesCredentials(p.joinedAs) {
+		p.joinedAs = nil
+	}
+	c.signal()
+}
+
+// start has the place continue in the background, where no caller can cancel its requests.
+func (s *scheduler) start(p *place) {
+	if p.callJoins = false; p.stage == leaving {
+		s.drop(p)
+	} else {
+		s.sender.start(p)
+	}
+}
+
+// restart has the place join again, with the credentials of its present call.
+func (s *scheduler) restart(p *place) {
+	s.sender.abandon(p)
+	p.joinedAs, p.stage = p.call, joining
+	s.start(p)
+}
+
+// drop ends a place that has no request in flight.
+func (s *scheduler) drop(p *place) {
+	if s.sender.abandon(p); p.stage != held {
+		s.removePlace(p)
+	}
+	if p.stage = gone; p.left != nil {
+		close(p.left)
+	}
+}
+
+func (s *scheduler) removePlace(p *place) {
+	i := slices.Index(s.places, p)
+	s.places = slices.Delete(s.places, i, i+1)
+}
+
+func (s *scheduler) removeHolder(c *call) {
+	last := s.holders[len(s.holders)-1]
+	s.holders[c.holderIndex], last.holderIndex = last, c.holderIndex
+	s.holders[len(s.holders)-1] = nil
+	s.holders = s.holders[:len(s.holders)-1]
+}

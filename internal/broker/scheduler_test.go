@@ -1,0 +1,267 @@
+package broker
+
+import (
+	"context"
+	"io"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/etcd/concurrency/internal/lock"
+)
+
+func TestFreeLockNeedsNoGoroutine(t *testing.T) {
+	play(t, func(s *scene) {
+		s.release(s.hold(writer))
+		require.Empty(s, s.started)
+		require.True(s, s.idle())
+	})
+}
+
+func TestPlacesCouldHoldTogether(t *testing.T) {
+	for r, places := range map[lock.Rule]int{writer: 1, lock.Permits(3): 3, lock.Permits(50): maxWaiting, reader: maxWaiting} {
+		play(t, func(s *scene) {
+			calls := append([]*call{s.queue(r)}, s.askMany(100, r)...)
+			s.requirePlaces(calls[:places]...)
+		})
+	}
+}
+
+func TestKindsAreServedInOrder(t *testing.T) {
+	play(t, func(s *scene) {
+		first, second, last := s.hold(reader), s.ask(writer), s.askMany(3, reader)
+		s.requirePlaces()
+		s.release(first)
+		s.reachHead(second.place)
+		s.requirePlaces()
+		s.release(second)
+		s.requirePlaces(last...)
+	})
+}
+
+// The scheduler does not even learn that a holder has lost its lock.
+func TestHolderExcludesOthersUntilItsReleaseEnds(t *testing.T) {
+	play(t, func(s *scene) {
+		holder, next := s.hold(writer), s.ask(writer)
+		s.requirePlaces()
+		s.beginRelease(holder, false)
+		s.decide()
+		s.requirePlaces()
+		s.endRelease(nil, false)
+		s.decide()
+		s.requirePlaces(next)
+	})
+}
+
+func TestPlaceOutlivesItsCall(t *testing.T) {
+	play(t, func(s *scene) {
+		first, second := s.queue(writer), s.ask(writer)
+		s.giveUp(first)
+		require.Empty(s, s.interrupted)
+		s.reachHead(first.place)
+		s.requireHolders(second)
+	})
+}
+
+func TestPlaceGoesWithTheLastCall(t *testing.T) {
+	play(t, func(s *scene) {
+		first := s.queue(reader)
+		s.giveUp(first)
+		require.Len(s, s.interrupted, 1)
+		second := s.ask(reader)
+		s.requirePlaces() // it would meet the ticket of the first
+		s.respond(first.place, false, context.Canceled)
+		require.Len(s, s.abandoned, 1)
+		s.requirePlaces(second)
+	})
+}
+
+func TestOldestCallIsServedFirst(t *testing.T) {
+	play(t, func(s *scene) {
+		permit := lock.Permits(2)
+		first, second, third := s.queue(permit), s.queue(permit), s.ask(permit)
+		s.giveUp(first)
+		s.reachHead(third.place)
+		s.requireHolders(second)
+		s.requirePlaces(third)
+	})
+}
+
+func TestCallThatHasEndedIsNotServed(t *testing.T) {
+	play(t, func(s *scene) {
+		ctx, cancel := context.WithCancel(s.Context())
+		first, second := s.queue(writer, func(c *call) { c.ctx = ctx }), s.ask(writer)
+		cancel()
+		s.reachHead(first.place)
+		require.Equal(s, context.Canceled, first.err)
+		s.requireHolders(second)
+
+		third := s.ask(writer)
+		s.release(second)
+		s.closedBy = ErrClosed
+		s.reachHead(third.place)
+		require.Equal(s, ErrClosed, third.err)
+		require.True(s, s.idle())
+	})
+}
+
+func TestHandOver(t *testing.T) {
+	for name, c := range map[string]struct {
+		holder, next lock.Rule
+		opts         []option
+		want         bool
+	}{
+		"writer":       {writer, writer, nil, true},
+		"permit":       {lock.Permits(1), lock.Permits(1), nil, true},
+		"another kind": {writer, reader, nil, false},
+		"metadata":     {writer, writer, []option{withMetadata}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			play(t, func(s *scene) {
+				holder, next := s.hold(c.holder), s.ask(c.next, c.opts...)
+				successor := s.beginRelease(holder, true)
+				require.Equal(s, c.want, successor != nil)
+				s.endRelease(successor, c.want)
+				if s.decide(); c.want {
+					s.requireHolders(next)
+					require.Empty(s, s.started)
+				} else {
+					s.requirePlaces(next)
+				}
+			})
+		})
+	}
+}
+
+func TestErrorOfOtherCredentialsFailsNoCall(t *testing.T) {
+	play(t, func(s *scene) {
+		first, second := s.queue(writer, withMetadata), s.ask(writer)
+		s.giveUp(first)
+		s.respond(second.place, false, io.EOF)
+		require.NoError(s, second.err)
+		require.Len(s, s.abandoned, 1, "the place joins again")
+		s.respond(second.place, false, io.EOF)
+		require.Equal(s, io.EOF, second.err)
+		require.True(s, s.idle())
+	})
+}
+
+func TestReadersOfAFreeNameAreNotRationed(t *testing.T) {
+	for _, r := range []lock.Rule{reader, lock.Permits(1000)} {
+		play(t, func(s *scene) {
+			early := s.askMany(200, r)
+			s.requirePlaces(early[:maxWaiting]...)
+			s.reachHead(early[0].place)
+			s.requirePlaces(early[1:]...)
+
+			s.askMany(200, r) // another process may have begun to wait by now
+			s.requirePlaces(early[1:]...)
+		})
+	}
+}
+
+func TestReadersOfABusyNameAreRationed(t *testing.T) {
+	play(t, func(s *scene) {
+		calls := s.askMany(200, reader)
+		s.findBusy(calls[0].place)
+		s.reachHead(calls[0].place)
+		s.requirePlaces(calls[1 : 1+maxWaiting]...)
+	})
+}
+
+func TestOverdueCallWaitsOnlyForResponses(t *testing.T) {
+	play(t, func(s *scene) {
+		calls := s.askMany(2, writer)
+		for _, c := range calls {
+			s.markOverdue(c)
+			s.decide()
+			require.NoError(s, c.err)
+		}
+		s.findBusy(calls[0].place)
+		for _, c := range calls {
+			require.Equal(s, lock.ErrLocked, c.err)
+			require.False(s, c.behindHolder)
+		}
+	})
+}
+
+func TestTryBesideAHolder(t *testing.T) {
+	play(t, func(s *scene) {
+		s.hold(reader)
+		s.requirePlaces(s.askMany(100, reader, tries)...)
+	})
+	play(t, func(s *scene) {
+		s.hold(reader)
+		s.ask(writer)
+		for _, r := range []lock.Rule{writer, reader} {
+			c := s.ask(r, tries)
+			require.Equal(s, lock.ErrLocked, c.err)
+			require.True(s, c.behindHolder)
+		}
+	})
+}
+
+func TestTriesShareAResponse(t *testing.T) {
+	play(t, func(s *scene) {
+		first := s.ask(writer, tries)
+		second, third, other := s.ask(writer, tries), s.ask(writer, tries), s.ask(reader, tries)
+		s.respond(first.place, false, lock.ErrLocked)
+		require.NoError(s, second.err, "the lock may have been released before it arrived")
+		s.respond(second.place, false, lock.ErrLocked)
+		require.Equal(s, lock.ErrLocked, third.err)
+		s.requirePlaces(other)
+	})
+}
+
+// A writer gives up its place. A reader is next, and then another writer.
+func TestPlaceSkipsAnotherKindOnlyInAnOverload(t *testing.T) {
+	for name, c := range map[string]struct {
+		overloaded bool
+		reader     []option
+		skipped    bool
+	}{
+		"overload":     {true, []option{within(3 * time.Second)}, true},
+		"few failures": {false, []option{within(3 * time.Second)}, false},
+		"enough time":  {true, []option{within(5 * time.Second)}, false},
+		"no deadline":  {true, nil, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			play(t, func(s *scene) {
+				first := s.queue(writer)
+				if c.overloaded {
+					s.overload()
+				}
+				s.ask(reader, c.reader...)
+				later := s.ask(writer)
+				time.Sleep(2 * time.Second)
+				if s.giveUp(first); c.skipped {
+					s.requirePlaces(later)
+				} else {
+					require.Len(s, s.interrupted, 1)
+				}
+			})
+		})
+	}
+}
+
+func TestStarvingKindGetsTheNextPlace(t *testing.T) {
+	for common, rare := range map[lock.Rule]lock.Rule{writer: reader, reader: writer} {
+		play(t, func(s *scene) {
+			holder, deadline := s.hold(common), within(3*time.Second)
+			failing := s.askMany(overloadFailures, rare, deadline)
+			skipped, lucky := s.ask(common, deadline), s.ask(rare, deadline)
+			s.ask(rare, deadline)
+			time.Sleep(2 * time.Second)
+			for _, c := range failing {
+				s.giveUp(c)
+			}
+			s.requirePlaces()
+			s.release(holder)
+			s.requirePlaces(lucky)
+			s.reachHead(lucky.place)
+			s.release(lucky)
+			s.requirePlaces(skipped)
+		})
+	}
+}
