@@ -118,9 +118,12 @@ func TestNewWatchesLeaveASilentMember(t *testing.T) {
 		all, stop := c.watch(t, 1, failoverTimeout)
 		defer stop()
 		for range 5 {
-			began := time.Now()
-			require.True(t, next(all[0]).Canceled)
-			require.LessOrEqual(t, time.Since(began), failoverTimeout*3/2+retry.MaxPause)
+			select {
+			case resp := <-all[0].Events():
+				require.True(t, resp.Canceled)
+			case <-time.After(failoverTimeout*3/2 + retry.MaxPause):
+				t.Fatal("the watch stays")
+			}
 		}
 		created(t, all)
 		require.Len(t, perStream(c.sent()), 6)
