@@ -128,14 +128,12 @@ var parts = []struct {
 func TestNoFake(t *testing.T) {
 	cluster := etcdtest.New(t)
 	want := play(t, cluster.Client(t))
-	for name, bare := range map[string]bool{"client": false, "bare client": true} {
-		client, end := virtual.Outside(cluster.Server(t), bare)
-		defer end()
-		got := play(t, client)
-		for _, p := range parts {
-			require.NotEmpty(t, want[p.name])
-			require.Equal(t, strings.Join(want[p.name], "\n"), strings.Join(got[p.name], "\n"), "%s, %s", name, p.name)
-		}
+	client, end := virtual.Outside(cluster.Server(t))
+	defer end()
+	got := play(t, client)
+	for _, p := range parts {
+		require.NotEmpty(t, want[p.name])
+		require.Equal(t, strings.Join(want[p.name], "\n"), strings.Join(got[p.name], "\n"), p.name)
 	}
 }
 
