@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"sync/atomic"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -15,12 +14,11 @@ import (
 // connections are what lies between a client and the cluster: a proxy for each member.
 type connections struct {
 	proxies []*fault.Proxy
-	leases  *leases
 	lose    atomic.Int64 // how many answers are still to be lost
 }
 
-func newConnections(members []string, l *leases) (*connections, error) {
-	c := &connections{leases: l}
+func newConnections(members []string) (*connections, error) {
+	c := &connections{}
 	for _, member := range members {
 		proxy, err := fault.NewProxy(member)
 		if err != nil {
@@ -38,21 +36,17 @@ func (c *connections) endpoints() (all []string) {
 	return all
 }
 
-// dialOptions let the client lose answers to calls that were carried out, and observe its leases.
+// dialOptions let the client lose answers to calls that were carried out.
 func (c *connections) dialOptions() []grpc.DialOption {
 	return []grpc.DialOption{grpc.WithChainUnaryInterceptor(func(
 		ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 	) error {
-		sent := time.Now()
 		err := invoke(ctx, method, req, reply, conn, opts...)
-		if err == nil {
-			c.leases.answered(reply, sent)
-		}
 		if err == nil && c.lose.Load() > 0 && c.lose.Add(-1) >= 0 {
 			return status.Error(codes.Unavailable, "error reading from server: EOF")
 		}
 		return err
-	}), grpc.WithChainStreamInterceptor(c.leases.intercept)}
+	})}
 }
 
 // heal ends all faults of the connections.
