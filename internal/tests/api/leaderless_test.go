@@ -50,6 +50,9 @@ func TestMemberWithoutALeader_DelaysNoCall(t *testing.T) {
 
 		e := concurrency.NewElection(s, "job")
 		quickly(func() error { return e.Campaign(ctx, "v") })
+		quickly(func() error { return e.Proclaim(ctx, "new") })
+		quickly(func() error { _, err := e.Leader(ctx); return err })
+		quickly(func() error { _, err := concurrency.Inspect(ctx, c, "job", concurrency.WithLeases()); return err })
 		quickly(func() error {
 			_, err := concurrency.NewSTM(c, func(stm concurrency.STM) error {
 				stm.Put("count", stm.Get("count")+"I")

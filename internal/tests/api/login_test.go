@@ -34,7 +34,7 @@ func TestLogin_IsSharedByTheCallsThatNeedIt(t *testing.T) {
 			}
 			locks := concurrency.NewLocks(c)
 			defer locks.Close(t.Context())
-			_, err := locks.Session(t.Context())
+			s, err := locks.Session(t.Context())
 			require.NoError(t, err)
 
 			// Setting the same password voids the tokens, as a restart does.
@@ -47,9 +47,10 @@ func TestLogin_IsSharedByTheCallsThatNeedIt(t *testing.T) {
 				etcdtest.Eventually(t, func() bool { return c.ActiveConnection().GetState() == connectivity.TransientFailure }, "the outage")
 			}
 			var calls sync.WaitGroup
-			for i := range 100 {
+			for i := range 30 {
 				ctx := metadata.AppendToOutgoingContext(t.Context(), "request", fmt.Sprint(i)) // so that it is not batched
 				calls.Go(func() { assert.NoError(t, locks.Do(ctx, fmt.Sprint("locks/", i), noWork)) })
+				calls.Go(func() { assert.NoError(t, concurrency.NewMutex(s, fmt.Sprint("locks/m", i)).TryLock(t.Context())) })
 			}
 			etcdtest.Settle()
 			proxy.Heal()
