@@ -28,6 +28,6 @@
 // notices the loss of a lock, and release.go deletes the ticket. leftover.go, search.go and sweep.go
 // find leftovers, and cleanup.go deletes them in the background.
 //
-// Two types take these steps in order, and attempt.go has what they share. A lockCall takes them in one
-// call, for [Handle], [Election] and [Local]. An [Entry] takes them one by one, for package broker.
+// lockcall.go joins, waits and holds in a single call, for [Handle], [Election] and [Local]. An [Entry]
+// offers package broker the same steps as separate methods. attempt.go has what the two share.
 package lock

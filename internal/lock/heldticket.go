@@ -143,7 +143,7 @@ func (p participant) dropRef(r *ref, all bool) (trace *hooks.Acquisition, v verd
 		h.refs = slices.DeleteFunc(h.refs, func(other *ref) bool { return other == r })
 		switch {
 		case h.ended.Load(): // it was lost, or its release is repeated
-			v = k.discard(h.Rev)
+			v = k.discardLost(h.Rev)
 		case all || len(h.refs) == 0:
 			v, k.released = k.discard(h.Rev), h
 		}
@@ -160,6 +160,21 @@ func (p participant) markLost(h *heldTicket) {
 			k.end(h.Rev)
 		}
 	})
+}
+
+// disown is markLost for a ticket that exists, but does not own the lock.
+func (p participant) disown(h *heldTicket) {
+	var v verdict
+	p.withKey(h.Key, func(k *sharedKey) {
+		h.end()
+		if k.holding == h {
+			k.holding = nil
+			v = k.disown(h.Rev)
+		}
+	})
+	if v == mustDelete {
+		p.cleanUp(h.Ticket)
+	}
 }
 
 func (p participant) traceLost(h *heldTicket, cause error) {

@@ -62,7 +62,7 @@ func (p participant) withKey(key string, f func(*sharedKey)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	k := t.get(key)
-	k.inherited = p.lease().AdoptedAt()
+	k.inheritedUpTo = p.lease().AdoptedAt()
 	f(k)
 	k.endStaleHolding()
 	if k.canForget() {

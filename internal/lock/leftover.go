@@ -14,16 +14,16 @@ import (
 // join, a restore brings a key back, or a former process has left keys with the lease. These are deleted
 // by the next call for the name, when it sees them in the queue or finds them with a search.
 
-// ownerOf reports whether a ticket in the queue is ours, and so may be a leftover. If it is, owner has the
-// session that decides about it. The participant's own keys are left to its join.
-func (p participant) ownerOf(t Ticket) (owner participant, ours bool) {
-	owner = p.singleKey()
+// deciderOf reports whether a ticket in the queue is ours, and so may be a leftover. If it is, decider
+// has the session whose key it is. The participant's own keys are left to its join.
+func (p participant) deciderOf(t Ticket) (decider participant, ours bool) {
+	decider = p.singleKey()
 	if creator := p.session.creatorOf(t.Key); creator != nil {
-		owner.session = creator
+		decider.session = creator
 	} else if !p.isOfLease(t) || p.table().usedByPeer(t.Key) {
-		return owner, false
+		return decider, false
 	}
-	return owner, !slices.Contains(p.ownKeys(), t.Key)
+	return decider, !slices.Contains(p.ownKeys(), t.Key)
 }
 
 // isOfLease reports whether the ticket is the session's key without a suffix, or was inherited. A newer
@@ -52,20 +52,21 @@ func (p participant) leaseRanges() (ranges []keyRange) {
 }
 
 // judge returns the verdict on a ticket that was seen in the queue. It is keep for those of others.
-func (p participant) judge(t Ticket) (owner participant, v verdict) {
-	owner, ours := p.ownerOf(t)
+func (p participant) judge(t Ticket) (decider participant, v verdict) {
+	decider, ours := p.deciderOf(t)
 	if ours {
-		owner.withKey(t.Key, func(k *sharedKey) { v = k.seenInQueue(t.Rev) })
+		decider.withKey(t.Key, func(k *sharedKey) { v = k.seenInQueue(t.Rev) })
 	}
-	return owner, v
+	return decider, v
 }
 
-// cleanUpLeftovers deletes the leftovers among the tickets in the background. It returns an element for each.
+// cleanUpLeftovers deletes the leftovers among the tickets in the background. It returns one cleanup
+// for each leftover, so an empty result means that there were none.
 func (p participant) cleanUpLeftovers(tickets []Ticket) (all cleanups) {
 	for _, t := range tickets {
-		switch owner, v := p.judge(t); v {
+		switch decider, v := p.judge(t); v {
 		case mustDelete:
-			all = append(all, owner.cleanUp(t))
+			all = append(all, decider.cleanUp(t))
 		case beingDeleted:
 			all = append(all, nil)
 		}
@@ -77,12 +78,12 @@ func (p participant) cleanUpLeftovers(tickets []Ticket) (all cleanups) {
 // only for the first, because the others are deleted at the same time.
 func (p participant) deleteLeftovers(ctx context.Context, tickets []Ticket) (deleted bool, err error) {
 	for i, t := range tickets {
-		owner, v := p.judge(t)
+		decider, v := p.judge(t)
 		if v == keep {
 			continue
 		}
 		p.cleanUpLeftovers(tickets[i+1:])
-		if d := p.singleKey().deleteNow(ctx, owner, t, v); d.pending {
+		if d := p.singleKey().deleteNow(ctx, decider, t, v); d.pending {
 			return false, cmp.Or(d.err, lease.ErrSessionExpired)
 		}
 		return true, nil

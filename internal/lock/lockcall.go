@@ -12,8 +12,9 @@ import (
 // A lockCall is one call of a handle that asks for a lock or a leadership.
 type lockCall struct {
 	attempt
-	sharesRef bool // see [ref]
-	trace     *hooks.Acquisition
+	sharesRef  bool // see [ref]
+	trace      *hooks.Acquisition
+	lastTicket Ticket // that it had when it finished
 
 	// onWait, if not nil, is called with the revision of the ticket when the call begins to wait, and
 	// with 0 when it stops.
@@ -63,7 +64,7 @@ func (c *lockCall) finish(err error) {
 	} else {
 		c.abandon(c.waits()).wait(context.Background(), c.lease())
 	}
-	c.queue = snapshot{}
+	c.lastTicket, c.queue = c.queue.mine, snapshot{}
 }
 
 func (c *lockCall) joinAndTake(ctx context.Context, take func() error) error {

@@ -3,7 +3,6 @@ package lock
 import (
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"strings"
 )
 
@@ -36,27 +35,26 @@ func tagOf(key string) string {
 // reserveSuffix returns the participant with a suffix that no other one is using, and its keys. It
 // counts as a user of these until freeSuffix, so that nobody else takes or deletes them.
 //
-// An [Entry] sets waits, because it is the only user of its key. The calls of a handle are users
-// themselves, but only of its first key.
+// An [Entry] sets waits, because it is the only user of its key. The calls of a handle are users themselves.
 func (p participant) reserveSuffix(waits bool) (_ participant, keys []string) {
 	t := p.table()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p = p.withSuffix(0)
-	if keys = p.ownKeys(); slices.ContainsFunc(keys, t.isReserved) {
-		p = p.withSuffix(nextFree(func(index int) bool { return slices.ContainsFunc(p.withSuffix(index).ownKeys(), t.isReserved) }))
+	if keys = p.ownKeys(); !t.canReserve(keys) {
+		p = p.withSuffix(nextFree(func(index int) bool { return !t.canReserve(p.withSuffix(index).ownKeys()) }))
 		keys = p.ownKeys()
 	}
-	for i, key := range keys {
-		t.get(key).enter(waits || i > 0)
+	for _, key := range keys {
+		t.get(key).enter(waits)
 	}
 	return p, keys
 }
 
 // freeSuffix ends the reservation that a handle has made.
 func (p participant) freeSuffix() (all cleanups) {
-	for i, key := range p.ownKeys() {
-		all = append(all, p.singleKey().exit(key, i > 0, 0)...)
+	for _, key := range p.ownKeys() {
+		all = append(all, p.singleKey().exit(key, false, 0)...)
 	}
 	return all
 }
@@ -71,10 +69,15 @@ func (p participant) withSuffix(index int) participant {
 	return p
 }
 
-// isReserved reports whether a participant has the key. The caller has mu.
-func (t *keyTable) isReserved(key string) bool {
-	k := t.keys[key]
-	return k != nil && (k.users > 0 || k.held)
+// canReserve reports whether no participant has any of the keys. The first key may still have a deletion
+// in flight, because the join is judged by its [ownKey]. The caller has mu.
+func (t *keyTable) canReserve(keys []string) bool {
+	for i, key := range keys {
+		if k := t.keys[key]; k != nil && (k.users > 0 || k.held || i > 0 && !k.idle()) {
+			return false
+		}
+	}
+	return true
 }
 
 // nextFree returns an index that is free and follows one in use, given that 0 is in use. Participants

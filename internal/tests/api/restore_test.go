@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -110,40 +111,104 @@ func TestRestore_EvictedWaiterQueuesAgain(t *testing.T) {
 	})
 }
 
+// releaseAcross calls release and then restore. The deletion stays in flight until arrive is called.
+func (s *service) releaseAcross(restore func(), p *process, release func(context.Context) error) (arrive func()) {
+	var restored atomic.Bool
+	arrived := make(chan struct{})
+	p.setGateway(func(ctx context.Context, _ *pb.TxnRequest) error {
+		if restored.Load() {
+			return nil
+		}
+		select {
+		case <-arrived:
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	})
+	ctx, cancel := context.WithTimeout(s.T().Context(), 100*time.Millisecond)
+	defer cancel()
+	_ = release(ctx)
+	s.Sleep(time.Second)
+	restore()
+	restored.Store(true)
+	return func() {
+		close(arrived)
+		s.Sleep(time.Second)
+	}
+}
+
 // Without a bump, a quiet server gives the next ticket the key and the revision of the one that is being deleted.
 func TestRestore_DeletionInFlightFreesNoLaterLock(t *testing.T) {
 	eachKindAcrossRestores(t, func(t *testing.T, s *service, p *process, open func() holder) {
 		restore := backUp(s.Bubble)
 		former := open()
 		require.NoError(t, former.take(t.Context()))
-		token := former.Rev()
-		var restored atomic.Bool
-		arrive := make(chan struct{})
-		p.setGateway(func(ctx context.Context, _ *pb.TxnRequest) error {
-			if restored.Load() {
-				return nil
-			}
-			select {
-			case <-arrive:
-				return nil
-			case <-ctx.Done():
-				return ctx.Err()
-			}
-		})
-		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-		defer cancel()
-		_ = former.giveBack(ctx)
-		s.Sleep(time.Second)
-		restore()
-		restored.Store(true)
+		key, token := former.Key(), former.Rev()
+		arrive := s.releaseAcross(restore, p, former.giveBack)
 
 		h := open()
 		require.NoError(t, h.take(t.Context()))
-		require.NotEqual(t, token, h.Rev())
-		close(arrive)
-		s.Sleep(time.Second)
+		require.False(t, h.Key() == key && h.Rev() == token, "it has the same ticket")
+		arrive()
 		require.Len(t, etcdtest.Keys(t, s.outside, "lock/"), 1)
 		require.NoError(t, h.Ctx().Err())
+	})
+}
+
+func TestRestore_DeletionInFlightSparesAnotherMultiMutex(t *testing.T) {
+	t.Parallel()
+	for _, names := range [][]string{{"b", "c"}, {"c", "b"}} {
+		t.Run(strings.Join(names, ","), func(t *testing.T) {
+			runService(t, func(t *testing.T, s *service) {
+				p := s.process("process")
+				session, err := p.Session(t.Context())
+				require.NoError(t, err)
+				restore := backUp(s.Bubble)
+				former := concurrency.NewMultiMutex(session, "a", "b")
+				require.NoError(t, former.Lock(t.Context()))
+				arrive := s.releaseAcross(restore, p, former.Unlock)
+				require.NoError(t, concurrency.NewMultiMutex(session, names...).Lock(t.Context()))
+				arrive()
+				require.Len(t, etcdtest.Keys(t, s.outside, "b/"), 1)
+			})
+		})
+	}
+}
+
+// Without a bump, the next holder gets the revision of one that has noticed its loss, but has not unlocked yet.
+func TestRestore_LostHolderFreesNoLaterLock(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		session := s.current()
+		restore := backUp(s.Bubble)
+		former, next := concurrency.NewMutex(session, "lock"), concurrency.NewMutex(session, "lock")
+		require.NoError(t, former.Lock(t.Context()))
+		token, lost := former.Rev(), former.Ctx()
+		s.Sleep(time.Second)
+		restore()
+		s.Sleep(time.Minute)
+		require.Error(t, lost.Err())
+		require.NoError(t, next.Lock(t.Context()))
+		require.Equal(t, token, next.Rev())
+		require.NoError(t, former.Unlock(t.Context()))
+		require.Len(t, etcdtest.Keys(t, s.outside, "lock/"), 1)
+		require.NoError(t, next.Ctx().Err())
+	})
+}
+
+// The restore brings back a key ahead of the holder's.
+func TestRestore_HolderThatTriesAgainLeavesNoKey(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		former, holder := concurrency.NewMutex(session(t, s.outside), "lock"), concurrency.NewMutex(s.current(), "lock")
+		require.NoError(t, former.Lock(t.Context()))
+		call := startBlocked(t, t.Context(), holder.Lock)
+		restore := backUp(s.Bubble)
+		require.NoError(t, former.Unlock(t.Context()))
+		require.NoError(t, call.Wait(t))
+		restore()
+		s.bump()
+		require.Equal(t, concurrency.ErrLocked, holder.TryLock(t.Context()))
+		require.NoError(t, etcdtest.Go(func() error { return former.Lock(t.Context()) }).Wait(t))
 	})
 }
 
