@@ -52,21 +52,27 @@ func TestReadsDontWaitForASilentMember(t *testing.T) {
 	}
 }
 
-// refused is a KV whose servers refuse every call.
-type refused struct{ v3.KV }
-
-func (refused) Get(context.Context, string, ...v3.OpOption) (*v3.GetResponse, error) {
-	return nil, rpctypes.ErrNoLeader
+// refused is a KV whose servers refuse every request.
+type refused struct {
+	v3.KV
+	err error
 }
 
+func (r refused) Get(context.Context, string, ...v3.OpOption) (*v3.GetResponse, error) {
+	return nil, r.err
+}
+
+// A read that requires no leader would wait for one, so such refusals are retried for longer.
 func TestReadsGiveUp(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		began := time.Now()
-		err := run(t, refused{}, time.Hour, func(a *Attempt) error {
-			a.Get("a")
-			return errors.New("Get has returned")
+	for refusal, seconds := range map[error]float64{rpctypes.ErrLeaderChanged: 10, rpctypes.ErrNoLeader: 110} {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			err := run(t, refused{err: refusal}, time.Hour, func(a *Attempt) error {
+				a.Get("a")
+				return errors.New("Get has returned")
+			})
+			require.Equal(t, refusal, err)
+			require.InEpsilon(t, seconds, time.Since(began).Seconds(), 0.3)
 		})
-		require.Equal(t, rpctypes.ErrNoLeader, err)
-		require.InDelta(t, 10, time.Since(began).Seconds(), 3)
-	})
+	}
 }
