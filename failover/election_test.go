@@ -1,12 +1,15 @@
 package failover_test
 
 import (
+	"context"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
@@ -90,4 +93,30 @@ func TestElection_CausesNoMove(t *testing.T) {
 			})
 		})
 	}
+}
+
+// etcd's gRPC proxy answers serializable reads from its cache, with the term in which it has stored them.
+func TestElection_CachedResponsesAreNoSignOfOne(t *testing.T) {
+	cache := func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, serve grpc.UnaryHandler) (any, error) {
+		resp, err := serve(ctx, req)
+		if read, ok := req.(*pb.RangeRequest); ok && read.Serializable && err == nil {
+			resp.(*pb.RangeResponse).Header.RaftTerm--
+		}
+		return resp, err
+	}
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client()
+		locks := newLocks(t, client)
+		within(t, moveTime, lock(locks))
+		c.setAll(only(slow(20*time.Millisecond), "Txn"))
+		reads := etcdtest.Go(func() error {
+			load(t, 50, 10*time.Millisecond, time.Second, func(ctx context.Context) error {
+				_, _ = client.Get(ctx, "key", clientv3.WithSerializable())
+				return get(client)(ctx)
+			})
+			return nil
+		})
+		defer reads.Wait(t)
+		within(t, moveTime, lock(locks))
+	}, grpc.ChainUnaryInterceptor(cache))
 }

@@ -11,17 +11,18 @@ import (
 // inFlight breaks off the calls of one client.
 type inFlight struct {
 	requests, streams group
-	term              atomic.Uint64 // of etcd's leader in the latest response; zero before the first
+	term              atomic.Uint64 // the highest of etcd's leader in a response; zero before the first
 }
 
 // observe has the requests sent again if a response of the member in use shows that there was an election. A
 // member forwards writes to the leader that it knows. If that one has failed they are lost, and the member
 // says so only after its timeout of 7 s.
+//
+// Older terms are ignored. etcd's gRPC proxy keeps them in its cache for as long as a key does not change.
 func (f *inFlight) observe(header *pb.ResponseHeader) {
-	if term := header.GetRaftTerm(); term != 0 {
-		if old := f.term.Swap(term); old != 0 && term > old {
-			f.requests.breakOff()
-		}
+	term := header.GetRaftTerm()
+	if old := f.term.Load(); term > old && f.term.CompareAndSwap(old, term) && old != 0 {
+		f.requests.breakOff()
 	}
 }
 

@@ -58,6 +58,9 @@ func (s *selector) setConnected(conns []balancer.SubConn) {
 		}
 	}
 	s.members = members
+	if len(members) == 0 {
+		s.inFlight.term.Store(0) // the servers may come back from a backup, and count from the beginning
+	}
 	if st := s.current.Load(); len(members) > 0 && (st == nil || s.index(st.conn) < 0) {
 		// What is in flight has either failed, or may finish because the connection is closed gracefully.
 		s.current.Store(newStay(anyOf(members).conn))
