@@ -110,6 +110,18 @@ func TestMove_RequestsWithShortDeadlinesRevealABadMember(t *testing.T) {
 	})
 }
 
+func TestMove_SoonAfterAStallOfAllMembers(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client()
+		bad := c.inUse(client)
+		c.setAll(frozen)
+		time.AfterFunc(600*time.Millisecond, func() { c.setAll(nil) })
+		require.Zero(t, load(t, 100, 10*time.Millisecond, time.Second, get(client)))
+		bad.set(frozen)
+		within(t, moveTime, get(client))
+	})
+}
+
 func TestMove_SkipsOtherBadMembers(t *testing.T) {
 	for name, f := range map[string]fault{
 		"Frozen":  frozen,

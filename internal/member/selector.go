@@ -9,11 +9,13 @@ import (
 	"time"
 
 	"google.golang.org/grpc/balancer"
+
+	"example.com/etcd/concurrency/internal/retry"
 )
 
 const (
 	// After a comparison that changed nothing, the next one waits four times as long as it took, within
-	// these bounds.
+	// these bounds. The wait ends early if responses have become quick again.
 	minRest, maxRest = 100 * time.Millisecond, 2 * time.Second
 	// avoidFor is how long the client is reluctant to return to a member that it has left.
 	avoidFor = time.Minute
@@ -126,12 +128,20 @@ func (s *selector) supervise(ctx context.Context, st *stay, others []member) {
 			st.suspect() // the next supervisor begins again
 			return
 		}
-		rest, cancel := context.WithTimeout(ctx, min(max(4*took, minRest), maxRest))
-		if took > headStart { // the probe may have waited for an election
-			s.readTerm(rest, st.conn)
-		}
-		<-rest.Done()
-		cancel()
+		s.rest(ctx, st, took)
+	}
+}
+
+// rest waits after a comparison that took the given time and changed nothing.
+func (s *selector) rest(ctx context.Context, st *stay, took time.Duration) {
+	began := time.Now()
+	ctx, cancel := context.WithTimeout(ctx, min(max(4*took, minRest), maxRest))
+	defer cancel()
+	if took > headStart { // the probe may have waited for an election
+		s.readTerm(ctx, st.conn)
+	}
+	for ctx.Err() == nil && time.Since(began) < max(4*time.Duration(st.usual.Load()), minRest) {
+		retry.Sleep(ctx, minRest)
 	}
 }
 
