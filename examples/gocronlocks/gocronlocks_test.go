@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
@@ -32,8 +33,10 @@ func receive[T any](t *testing.T, ch <-chan T) (v T) {
 }
 
 // A job that runs on one scheduler does not run on another, which does not wait. Later it does.
-func TestLocker_SkipsARunningJob(t *testing.T) {
-	client := etcdtest.New(t).Client(t)
+func TestLocker_SkipsARunningJob(t *testing.T) { concurrencytest.Run(t, skipsARunningJob) }
+
+func skipsARunningJob(t *testing.T, etcd *concurrencytest.Server) {
+	client, _ := etcd.Client()
 	begins, end, refused := make(chan int), make(chan struct{}), make(chan error)
 	run := func(i int) func() {
 		locks := concurrency.NewLocks(client)

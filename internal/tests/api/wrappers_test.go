@@ -163,7 +163,10 @@ func useLocks(ctx context.Context, t *testing.T, name string, a, b wrappedProgra
 	for _, opt := range []concurrency.LockOption{concurrency.MaxWait(time.Minute), concurrency.Shared(), concurrency.Permits(2)} {
 		held, err := a.locks.Acquire(ctx, name, opt)
 		require.NoError(t, err)
-		err = b.locks.Do(ctx, name, nothing, concurrency.MaxWait(0))
+		// The result is ErrUnavailable if the machine stalls for the second that etcd gets to respond.
+		for err = concurrency.ErrUnavailable; errors.Is(err, concurrency.ErrUnavailable) && ctx.Err() == nil; {
+			err = b.locks.Do(ctx, name, nothing, concurrency.MaxWait(0))
+		}
 		require.NoError(t, held.Release(ctx)) // first, because Close would wait for it after a failure
 		require.ErrorIs(t, err, concurrency.ErrLocked)
 		require.NoError(t, b.locks.Do(ctx, name, nothing, opt))

@@ -4,6 +4,7 @@ package clients
 
 import (
 	"context"
+	"errors"
 	"strconv"
 	"sync/atomic"
 	"testing"
@@ -52,7 +53,11 @@ func TestLocks_SharedAndPermits(t *testing.T) {
 			require.NoError(t, err)
 			second, err := f.locks(t).Acquire(f.ctx, "lock", opt)
 			require.NoError(t, err)
-			_, err = f.locks(t).Acquire(f.ctx, "lock", concurrency.MaxWait(0))
+			// The result is ErrUnavailable if the machine stalls for the second that etcd gets to respond.
+			writer := f.locks(t)
+			for err = concurrency.ErrUnavailable; errors.Is(err, concurrency.ErrUnavailable) && f.ctx.Err() == nil; {
+				_, err = writer.Acquire(f.ctx, "lock", concurrency.MaxWait(0))
+			}
 			assert.ErrorIs(t, err, concurrency.ErrLocked)
 			require.NoError(t, first.Release(f.ctx))
 			require.NoError(t, second.Release(f.ctx))
