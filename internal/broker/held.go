@@ -63,12 +63,15 @@ func (h *Held) release(ctx context.Context) (released *hooks.Pending, loss error
 	defer cancel()
 	var found, err error
 	if deadline, _ := wait.Deadline(); b.latency.bound() < time.Until(deadline) {
+		defer h.endRelease(successor)
 		sent := time.Now()
 		if found, err = h.deleteTicket(wait, successor); err != nil && wait.Err() != nil && ctx.Err() == nil {
 			b.latency.observe(sent) // the response would have taken even longer
 		}
 	} else {
-		found, err = h.deleteSlowly(wait, successor)
+		reported := make(chan struct{})
+		defer close(reported)
+		found, err = h.deleteSlowly(wait, successor, reported)
 	}
 	if loss = cmp.Or(found, loss); loss != nil {
 		h.trace.Lost(loss)
@@ -80,20 +83,24 @@ func (h *Held) release(ctx context.Context) (released *hooks.Pending, loss error
 	return h.trace.Released(ctx, err), nil
 }
 
-// deleteTicket deletes the ticket, and joins with the successor if that is not nil. If ctx is done
-// first, a cleanup takes over, and the next call goes ahead. See [lock.Entry.Release] for the results.
-func (h *Held) deleteTicket(ctx context.Context, successor *place) (loss, err error) {
-	var next *lock.Entry
-	if successor != nil {
-		next = successor.entry
-	}
-	defer h.broker.update(h.scheduler, func() {
-		owns := next != nil && next.Owns() && next.CheckSession() == nil
+// endRelease lets the next call in. The release is reported first, or a trace would show two holders.
+func (h *Held) endRelease(successor *place) {
+	h.broker.update(h.scheduler, func() {
+		owns := successor != nil && successor.entry.Owns() && successor.entry.CheckSession() == nil
 		if owns {
 			successor.noteProgress()
 		}
 		h.scheduler.endRelease(successor, owns)
 	})
+}
+
+// deleteTicket deletes the ticket, and joins with the successor if that is not nil. If ctx is done
+// first, a cleanup takes over. See [lock.Entry.Release] for the results.
+func (h *Held) deleteTicket(ctx context.Context, successor *place) (loss, err error) {
+	var next *lock.Entry
+	if successor != nil {
+		next = successor.entry
+	}
 	sent := time.Now()
 	if loss, err = h.place.entry.Release(ctx, next); loss == nil && err == nil {
 		h.broker.latency.observe(sent)
@@ -103,8 +110,9 @@ func (h *Held) deleteTicket(ctx context.Context, successor *place) (loss, err er
 
 // deleteSlowly is deleteTicket for a server that may need longer than the caller waits. When ctx is
 // done, the request stays in flight until it counts as stuck. Canceling it would gain nothing, because
-// the server would carry out both it and its repetition.
-func (h *Held) deleteSlowly(ctx context.Context, successor *place) (loss, err error) {
+// the server would carry out both it and its repetition. It calls endRelease when the request has ended
+// and reported is closed.
+func (h *Held) deleteSlowly(ctx context.Context, successor *place, reported <-chan struct{}) (loss, err error) {
 	type result struct{ loss, err error }
 	done, s := make(chan result), h.place.session
 	s.use()
@@ -122,6 +130,8 @@ func (h *Held) deleteSlowly(ctx context.Context, successor *place) (loss, err er
 		case <-ctx.Done():
 			repanic(r.err) // no call is left to receive it
 		}
+		<-reported
+		h.endRelease(successor)
 	}()
 	select {
 	case r := <-done:
