@@ -6,8 +6,13 @@ import (
 	"time"
 )
 
-// halfLife is how quickly a slow response is forgotten.
-const halfLife = 10 * time.Second
+const (
+	// halfLife is how quickly a slow response is forgotten.
+	halfLife = 10 * time.Second
+	// maxTimeout is longer than a server works on a write, which is 7 s by default. A response that takes
+	// even longer has met an outage, an unresponsive member or throttling.
+	maxTimeout = 10 * time.Second
+)
 
 // latency records how long etcd has recently taken to apply a write and respond. The zero value is
 // ready to use.
@@ -43,4 +48,4 @@ func (l *latency) bound() time.Duration {
 }
 
 // timeout returns after how long a request counts as stuck.
-func (l *latency) timeout() time.Duration { return max(l.bound(), responseWait) }
+func (l *latency) timeout() time.Duration { return min(max(l.bound(), responseWait), maxTimeout) }

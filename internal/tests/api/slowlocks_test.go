@@ -48,6 +48,32 @@ func TestSlowLocks_StuckReleaseIsGivenUp(t *testing.T) {
 	})
 }
 
+// The join that has waited out the outage does not show how long a release takes.
+func TestSlowLocks_StuckReleaseIsGivenUpAfterAnOutage(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		require.NoError(t, p.Do(t.Context(), "lock", noWork))
+		p.network.Stall(30 * time.Second)
+		held := mustAcquire(t, p.Locks, "lock")
+		p.setGateway(func(ctx context.Context, _ *pb.TxnRequest) error {
+			p.setGateway(nil)
+			<-ctx.Done()
+			return ctx.Err()
+		})
+		require.NoError(t, held.Release(t.Context()))
+		require.NoError(t, p.Do(t.Context(), "lock", noWork, concurrency.MaxWait(15*time.Second)), "before the release is hedged")
+	})
+}
+
+func TestSlowLocks_JoinWithMetadataOutlastsItsTimeout(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process", concurrency.WithTTL(600))
+		require.NoError(t, p.Do(t.Context(), "lock", noWork))
+		p.network.SetRoundTrip(virtual.RoundTrip{Min: 12 * time.Second, Max: 12 * time.Second})
+		require.NoError(t, p.Do(asUser(t, "modest"), "lock", noWork, concurrency.MaxWait(2*time.Minute)))
+	})
+}
+
 func TestSlowLocks_PanicOfAReleaseReachesItsCaller(t *testing.T) {
 	runSlow(t, func(t *testing.T, _ *service, p *process, held *concurrency.Held) {
 		p.setGateway(func(context.Context, *pb.TxnRequest) error {

@@ -102,6 +102,34 @@ func TestThrottled_BlocksNoOtherProcess(t *testing.T) {
 			etcdtest.WaitKeys(t, s.outside, "lock/", 1)
 			giveUp()
 		},
+		"loses the response to its own join": func(t *testing.T, s *service, p *throttled) {
+			p.lose.Store(true)
+			p.start(t, "greedy")
+			etcdtest.WaitKeys(t, s.outside, "lock/", 1)
+			p.throttle()
+		},
+		"loses the response to a join in the background": func(t *testing.T, s *service, p *throttled) {
+			held := mustAcquire(t, p.Locks, "lock")
+			p.start(t, "greedy")
+			p.lose.Store(true)
+			require.NoError(t, held.Release(t.Context()))
+			etcdtest.WaitKeys(t, s.outside, "lock/", 1)
+			p.throttle()
+		},
+		"inherits a place after it was throttled before": func(t *testing.T, s *service, p *throttled) {
+			p.throttle()
+			earlier, _ := p.start(t, "greedy")
+			time.Sleep(10 * time.Minute)
+			p.refused.Store(nil)
+			require.NoError(t, earlier.Wait(t))
+
+			held := mustAcquire(t, s.Locks, "lock")
+			p.throttle()
+			_, giveUp := p.start(t, "modest")
+			p.start(t, "greedy")
+			giveUp()
+			require.NoError(t, held.Release(t.Context()))
+		},
 		"has to read the queue": func(t *testing.T, s *service, p *throttled) {
 			held := mustAcquire(t, s.Locks, "lock")
 			p.start(t, "greedy", concurrency.Shared())
