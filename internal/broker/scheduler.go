@@ -287,9 +287,9 @@ func (s *scheduler) heir(r lock.Rule) *call {
 
 // hasRoom reports whether the call may get a new place beside so many occupants.
 //
-// maxWaiting protects other processes, so it does not apply to a call that only tries, or that was
-// already there when nobody else waited. No place is added while one is leaving, because the call would
-// take that ticket for a rival's.
+// maxWaiting protects other processes that wait. So it does not apply to a call that only tries, nor to
+// one that arrived before a join found the name free. No place is added while one is leaving, because the
+// call would take that ticket for a rival's.
 func (s *scheduler) hasRoom(c *call, occupants int) bool {
 	limit := maxWaiting
 	if c.overdue || c.number <= s.uncontended {
