@@ -124,7 +124,7 @@ func checkOrder(h History) (found []Violation) {
 			if !waited(c, life, calls[at]) {
 				continue
 			}
-			if token := heldAfter(c, calls[at], holds[at]); token > life.Token {
+			if token := heldAfter(c, calls[at], holds[at]); token > life.Token && !reached(h, life.Deleted, c.Call) {
 				found = append(found, Violation{"order", c.Package, life.Gone, fmt.Sprintf(
 					"%v: %s of %q lost its position with token %d and came to own with %d",
 					c.Who, c.Op, c.Name, life.Token, token)})
@@ -147,6 +147,12 @@ func waited(c Call, life Life, others []Call) bool {
 		}
 	}
 	return true
+}
+
+// reached reports whether the store is known to have had the revision before the time. The arrival of an event can't show
+// that, because the auditor's member may lag.
+func reached(h History, rev int64, before time.Duration) bool {
+	return slices.ContainsFunc(h, func(r Record) bool { return r.Hold != nil && r.Hold.Token >= rev && r.Hold.Start < before })
 }
 
 // heldAfter returns the token that c has acquired, or 0 if no hold was recorded. The hold begins before the next call of the

@@ -251,6 +251,13 @@ var cases = []struct {
 {"life":{"name":"a","token":5,"lease":3,"created":11,"deleted":6,"gone":15}}
 {"life":{"name":"a","token":7,"lease":3,"created":16}}
 {"hold":{"client":1,"package":"here","name":"a","token":7,"lease":3,"start":21,"end":25}}`},
+	{"a key that was gone before the call, and whose events came late", "", `
+{"hold":{"client":2,"package":"here","name":"b","token":7,"start":5,"end":6}}
+{"life":{"name":"b","token":7}}
+{"call":{"client":1,"package":"here","op":"Lock","name":"a","lease":3,"call":10,"return":20}}
+{"life":{"name":"a","token":5,"lease":3,"created":26,"deleted":6,"gone":27}}
+{"life":{"name":"a","token":8,"lease":3,"created":28}}
+{"hold":{"client":1,"package":"here","name":"a","token":8,"lease":3,"start":21,"end":25}}`},
 	{"a leadership that was not recorded, and the next one", "", `
 {"call":{"client":1,"package":"here","op":"Campaign","name":"a","lease":3,"call":10,"return":20}}
 {"call":{"client":1,"package":"here","op":"Proclaim","name":"a","lease":3,"call":20,"return":21,"error":"refused"}}
