@@ -12,7 +12,10 @@ import (
 const (
 	maxLoad   = 32 // places on a session before another one is opened
 	maxExtras = 255
-	maxIdle   = 10 * time.Minute // see [extras.idleTime]
+	// maxOpening is how many are opened before a response shows the latency anew. A burst needs them at
+	// once: while it has too few, its requests are slow, and so is the opening of more.
+	maxOpening = 32
+	maxIdle    = 10 * time.Minute // see [extras.idleTime]
 )
 
 // extras are the extra sessions of a pool. The mutex of the pool guards them.
@@ -46,10 +49,10 @@ func (e *extras) pick(mainLoad int64) (best *session, full bool) {
 //
 // A server handles the renewals of a client one at a time, and a follower forwards each to the leader.
 // That takes no longer than a write. All sessions are renewed in each third of their life, and should
-// need no more than half of that. Their number at most doubles before a response shows the latency anew.
+// need no more than half of that.
 func (e *extras) mayGrow(life, latency time.Duration) bool {
 	n := len(e.open) + e.opening + 1
-	return n <= maxExtras && e.opening <= len(e.open) && time.Duration(1+n)*latency <= life/6
+	return n <= maxExtras && e.opening < maxOpening && time.Duration(1+n)*latency <= life/6
 }
 
 // idleTime is called when a session has been opened, and returns how long it may stay unused.

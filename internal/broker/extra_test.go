@@ -26,12 +26,12 @@ func TestExtrasGrowAsFarAsTheyCanBeRenewed(t *testing.T) {
 	}
 }
 
-func TestExtrasDoubleAtMost(t *testing.T) {
+func TestExtrasOpenInSteps(t *testing.T) {
 	e := extras{open: make([]*session, 3)}
 	for e.mayGrow(time.Minute, time.Millisecond) {
 		e.opening++
 	}
-	require.Equal(t, 4, e.opening)
+	require.Equal(t, maxOpening, e.opening)
 }
 
 func TestExtrasStayForBurstsThatComeBack(t *testing.T) {
