@@ -113,6 +113,9 @@ func TestLeases_AreFewOnASlowServer(t *testing.T) {
 func TestLeases_LostOnesAreRevokedAfterAnOutage(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		held := holdMany(t, withRole(s).Locks, 0, 50)
+		lost, err := s.outside.Leases(t.Context())
+		require.NoError(t, err)
+		require.Len(t, lost.Leases, 2)
 		s.Server().Stop()
 		s.Sleep(70 * time.Second)
 		for _, h := range held {
@@ -121,7 +124,9 @@ func TestLeases_LostOnesAreRevokedAfterAnOutage(t *testing.T) {
 		s.Sleep(time.Minute)
 		require.NoError(t, s.Server().Start())
 		s.Sleep(10 * time.Second)
-		require.Equal(t, 1, countLeases(t, s.outside))
+		for _, l := range lost.Leases { // there may be several new ones, from a grant and its hedges
+			require.False(t, lives(t, s.outside, l.ID))
+		}
 	})
 }
 
