@@ -99,6 +99,7 @@ func (l *Lease) MarkGone() {
 
 // Orphan ends the session without revoking the lease.
 func (l *Lease) Orphan() {
+	l.Disclose()
 	l.end(orphaned)
 	l.renewal.Wait()
 }

@@ -16,13 +16,14 @@
 //   - A ticket that has ended is never used again.
 //   - The context of a holder is canceled before its ticket is deleted.
 //   - A leftover is deleted, however many attempts that takes, for as long as its lease lives.
+//   - A ticket that another client of the lease may hold is no leftover.
 //
 // # Where things are
 //
 // Start with ownkey.go. It decides whether one of our own tickets is used or deleted, and explains what
 // happens after a lost response, a call that gives up, and a restore. Like rule.go and snapshot.go,
-// which decide who owns, it sends no requests. keytable.go keeps those decisions for each key, and
-// heldticket.go counts who holds a ticket.
+// which decide who owns, it sends no requests. keytable.go keeps those decisions for each key, history.go
+// what remains of them afterwards, and heldticket.go counts who holds a ticket.
 //
 // The requests are methods of a participant. join.go puts the key, waiter.go waits, losswatcher.go
 // notices the loss of a lock, and release.go deletes the ticket. leftover.go, search.go and sweep.go

@@ -7,6 +7,7 @@ import (
 
 	v3 "go.etcd.io/etcd/client/v3"
 
+	"example.com/etcd/concurrency/internal/lease"
 	"example.com/etcd/concurrency/internal/perclient"
 	"example.com/etcd/concurrency/internal/weakmap"
 )
@@ -14,9 +15,9 @@ import (
 // A keyTable has the state of the keys of one lease on one client. All sessions with that lease and
 // client share it. Otherwise one of them would delete the keys of another as leftovers.
 type keyTable struct {
-	client  *perclient.State // kept alive, because the table is found through it
-	peers   *tablesByClient  // all tables of the lease; guarded by tables.mu
-	adopted atomic.Bool      // a session has taken the lease over, instead of being granted it
+	client *perclient.State            // kept alive, because the table is found through it
+	peers  *tablesByClient             // all tables of the lease; guarded by tables.mu
+	heir   atomic.Pointer[lease.Lease] // of the latest session that has adopted the lease, or nil
 
 	clientID, firstSuffix string // see suffix.go
 	local                 localQueues
@@ -58,27 +59,49 @@ func tableOf(client *perclient.State, id v3.LeaseID) *keyTable {
 // withKey calls f with the state of one of the lease's keys, under the mutex of the table. f must not
 // send requests.
 func (p participant) withKey(key string, f func(*sharedKey)) {
-	t := p.table()
+	t, l := p.table(), p.keeper()
+	handedOn := l.MayBeHandedOn() && !t.isPrivate(key)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	k := t.get(key)
-	k.inheritedUpTo = p.lease().AdoptedAt()
+	k.inheritedUpTo, k.handedOn = l.AdoptedAt(), handedOn
+	doubtfulUpTo := k.doubtfulUpTo
 	f(k)
 	k.endStaleHolding()
-	if k.canForget() {
-		delete(t.keys, key)
+	if k.doubtfulUpTo < doubtfulUpTo {
+		t.history.rewind(k.doubtfulUpTo)
 	}
+	if !k.canForget() {
+		return
+	}
+	delete(t.keys, key)
+	if k.endedUpTo > k.doubtfulUpTo {
+		t.history.add(key, t.isPrivate(key), k.endedUpTo)
+	}
+}
+
+// keeper returns the lease of the session that decides about the participant's keys. That is its own, unless it
+// was granted the lease and has handed it to a later session of the same client.
+func (p participant) keeper() *lease.Lease {
+	l := p.lease()
+	if heir := p.table().heir.Load(); heir != nil && l.AdoptedAt() == 0 && l.MayBeHandedOn() {
+		return heir
+	}
+	return l
 }
 
 // get returns the state of the key. The caller has mu.
 func (t *keyTable) get(key string) *sharedKey {
 	k := t.keys[key]
 	if k == nil {
-		k = &sharedKey{ownKey: ownKey{history: &t.history}}
+		k = &sharedKey{ownKey: ownKey{doubtfulUpTo: t.history.doubtfulUpTo(key, t.isPrivate(key), t.adopted())}}
 		t.keys[key] = k
 	}
 	return k
 }
+
+// adopted reports whether a session has taken the lease over, instead of being granted it.
+func (t *keyTable) adopted() bool { return t.heir.Load() != nil }
 
 // usedByPeer reports whether this process uses the key through another client that is still open.
 func (t *keyTable) usedByPeer(key string) bool {
@@ -86,7 +109,7 @@ func (t *keyTable) usedByPeer(key string) bool {
 	defer tables.mu.Unlock()
 	for _, peer := range t.peers.All() {
 		// Two clients that were both granted the ID use different clusters, as parallel tests do.
-		sameLease := t.adopted.Load() || peer.adopted.Load()
+		sameLease := t.adopted() || peer.adopted()
 		if peer != t && sameLease && !peer.client.Closed.Load() && peer.uses(key) {
 			return true
 		}

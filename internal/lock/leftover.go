@@ -14,16 +14,13 @@ import (
 // join, a restore brings a key back, or a former process has left keys with the lease. These are deleted
 // by the next call for the name, when it sees them in the queue or finds them with a search.
 
-// deciderOf reports whether a ticket in the queue is ours, and so may be a leftover. If it is, decider
-// has the session whose key it is. The participant's own keys are left to its join.
-func (p participant) deciderOf(t Ticket) (decider participant, ours bool) {
-	decider = p.singleKey()
+// creatorOrHeir returns a participant of the session that has put the ticket or has inherited it. It reports
+// false if that session is not ours.
+func (p participant) creatorOrHeir(t Ticket) (_ participant, ok bool) {
 	if creator := p.session.creatorOf(t.Key); creator != nil {
-		decider.session = creator
-	} else if !p.isOfLease(t) || p.table().usedByPeer(t.Key) {
-		return decider, false
+		return participant{session: creator, prefix: p.prefix}, true
 	}
-	return decider, !slices.Contains(p.ownKeys(), t.Key)
+	return p.singleKey(), p.isOfLease(t) && !p.table().usedByPeer(t.Key)
 }
 
 // isOfLease reports whether the ticket is the session's key without a suffix, or was inherited. A newer
@@ -51,10 +48,11 @@ func (p participant) leaseRanges() (ranges []keyRange) {
 	return ranges
 }
 
-// judge returns the verdict on a ticket that was seen in the queue. It is keep for those of others.
+// judge returns the verdict on a ticket that was seen in the queue. It is keep for those of others, and
+// for the participant's own keys, which are left to its join.
 func (p participant) judge(t Ticket) (decider participant, v verdict) {
-	decider, ours := p.deciderOf(t)
-	if ours {
+	decider, ok := p.creatorOrHeir(t)
+	if ok && !slices.Contains(p.ownKeys(), t.Key) {
 		decider.withKey(t.Key, func(k *sharedKey) { v = k.seenInQueue(t.Rev) })
 	}
 	return decider, v

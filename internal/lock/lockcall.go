@@ -87,13 +87,20 @@ func (c *lockCall) wait(ctx context.Context) (err error) {
 	if !c.waits() {
 		return ErrLocked
 	}
-	rev := c.queue.mine.Rev
+	rev := c.beginWait()
 	if c.onWait != nil {
 		c.onWait(rev)
 		defer c.onWait(0)
 	}
 	c.queue, err = c.waitUntilOwner(ctx, c.queue, func(ahead Ticket) { c.trace.Waiting(rev, ahead.Key, ahead.Rev) })
 	return err
+}
+
+// beginWait calls [ownKey.waitWith], and returns the revision of the call's ticket.
+func (c *lockCall) beginWait() (rev int64) {
+	t := c.queue.mine
+	c.withKey(t.Key, func(k *sharedKey) { k.waitWith(t.Rev) })
+	return t.Rev
 }
 
 // mustJoinAgain reports whether the call has failed only because another handle has released its ticket.

@@ -46,6 +46,7 @@ func (s *Session) Enter(ctx context.Context, name string, wait func(Ticket) erro
 	c := &lockCall{attempt: attempt{participant: p, txn: p.lockJoin().withoutReads()}, sharesRef: true}
 	var r *ref
 	err = c.run(ctx, func() error {
+		c.beginWait()
 		if err := wait(c.queue.mine); err != nil {
 			return err
 		}
@@ -76,7 +77,7 @@ type SessionGroup struct {
 func (g *SessionGroup) newSession(l *lease.Lease, identity string) Session {
 	table := tableOf(l.PerClient(), l.ID())
 	if l.AdoptedAt() != 0 {
-		table.adopted.Store(true)
+		table.heir.Store(l)
 	}
 	return Session{
 		lease: l, id: l.ID(), hexID: HexID(l.ID()), identity: identity,

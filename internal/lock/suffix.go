@@ -32,6 +32,11 @@ func tagOf(key string) string {
 	return key[strings.LastIndexByte(key[:len(key)-suffixLength], '/')+1 : len(key)-indexDigits]
 }
 
+// isPrivate reports whether the key has a suffix with this client's ID, so that no other client uses it.
+func (t *keyTable) isPrivate(key string) bool {
+	return len(key) >= suffixLength && strings.HasPrefix(key[len(key)-suffixLength:], t.clientID)
+}
+
 // reserveSuffix returns the participant with a suffix that no other one is using, and its keys. It
 // counts as a user of these until freeSuffix, so that nobody else takes or deletes them.
 //

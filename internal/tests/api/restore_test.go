@@ -248,6 +248,18 @@ func TestRestore_RevisionsGoBack(t *testing.T) {
 	})
 }
 
+func TestRestore_SuccessorDoesNotUseItsReleasedTicketAgain(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		m := concurrency.NewMutex(session(t, s.outside, concurrency.WithLease(granted(t, s.outside, 600))), "lock")
+		require.NoError(t, m.Lock(t.Context()))
+		released, restore := m.Rev(), backUp(s.Bubble)
+		require.NoError(t, m.Unlock(t.Context()))
+		restore()
+		require.NoError(t, m.Lock(t.Context()))
+		require.Greater(t, m.Rev(), released)
+	})
+}
+
 func TestRestore_InheritedTicketIsNotUsedTwice(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		lease, err := s.outside.Grant(t.Context(), 600)

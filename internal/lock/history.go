@@ -1,0 +1,56 @@
+package lock
+
+// maxRemembered is for how many keys, at least, a [history] knows exactly which tickets have ended.
+const maxRemembered = 1024
+
+// A history is what remains of the ownKeys of a lease that have been forgotten: for each key, a revision
+// up to which its tickets may have ended. A call must not continue with those, if a restore brings one back.
+//
+// A process may use millions of names, so most keys share one number. That is too coarse for a key that
+// another client may have put, because the release of any lock would condemn a predecessor's older ticket.
+// So the latest of those keys have a number each. The zero value is empty.
+type history struct {
+	private       int64            // for all keys that only this client puts
+	recent, older map[string]int64 // for the others
+	dropped       int64            // for those that the maps had no room for
+}
+
+// doubtfulUpTo returns the number for a key. If the lease was adopted, a ticket of a key that is not
+// remembered is taken for the predecessor's.
+func (h *history) doubtfulUpTo(key string, private, adopted bool) int64 {
+	if private {
+		return h.private
+	}
+	if rev, ok := h.recent[key]; ok {
+		return rev
+	}
+	if rev, ok := h.older[key]; ok || adopted {
+		return rev
+	}
+	return h.dropped
+}
+
+// add records that the tickets of a key have ended up to rev.
+func (h *history) add(key string, private bool, rev int64) {
+	if private {
+		h.private = max(h.private, rev)
+		return
+	}
+	if h.recent == nil || len(h.recent) == maxRemembered {
+		for _, rev := range h.older {
+			h.dropped = max(h.dropped, rev)
+		}
+		h.recent, h.older = map[string]int64{}, h.recent
+	}
+	h.recent[key] = rev
+}
+
+// rewind is called when a restore has turned the revisions back to rev. Otherwise new tickets would be doubtful.
+func (h *history) rewind(rev int64) {
+	h.private, h.dropped = min(h.private, rev), min(h.dropped, rev)
+	for _, revs := range []map[string]int64{h.recent, h.older} {
+		for key := range revs {
+			revs[key] = min(revs[key], rev)
+		}
+	}
+}
