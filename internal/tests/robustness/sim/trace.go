@@ -79,7 +79,10 @@ const repeats = 8
 // storms finds clients that call for renewals more often than four times a second for each session.
 func (t *trace) storms(p Plan) (found []workload.Found) {
 	sessions := p.Workers + len(p.Background) + 1 // one may be about to end
-	most := 5 * sessions                          // four, and one at the edge
+	if p.World == "successors" {                  // each node opens sessions for the workers of all
+		sessions *= p.Clients
+	}
+	most := 5 * sessions // four, and one at the edge
 	if p.ForeignLease {
 		most *= repeats
 	}

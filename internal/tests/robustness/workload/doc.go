@@ -33,6 +33,7 @@
 //	stale     an observer did not report a leader, or that there is none, although nothing was in the way
 //	revived   a lock was held with a ticket that had ended, and that a restore has brought back
 //	stuck     after a restore, a call waited although nobody held the lock and no other session was ahead
+//	succession  a key was deleted with which another client of its lease held, or a successor did not continue with it
 //	liveness  after the faults, a name could not be locked, nobody led, or nobody passed a double barrier
 //	waiter    after the faults, a call did not return although everybody ahead of it had left
 //	hang      work went on after the end of its context
