@@ -15,8 +15,6 @@ const (
 	// maxJoining is that bound for calls that keep nobody waiting, see [scheduler.hasRoom]. It only
 	// limits the requests in flight.
 	maxJoining = 1024
-	// overloadFailures is how many calls for a name have to fail before it counts as overloaded.
-	overloadFailures = 8
 )
 
 // A scheduler decides which calls of the process get one name, and when. It outlives sessions, so a
@@ -209,7 +207,7 @@ func (s *scheduler) reassign() bool {
 		return false
 	}
 	p := s.places[i]
-	switch c := s.heir(p.rule); {
+	switch c := s.nextWith(p.rule); {
 	case c != nil:
 		s.assign(p, c)
 	case p.stage == ready:
@@ -259,30 +257,6 @@ func (s *scheduler) admit() bool {
 		s.start(p)
 	}
 	return true
-}
-
-// next returns the call that gets the next new place, or nil. That is the oldest, unless a rule starves.
-func (s *scheduler) next() *call {
-	for _, r := range s.starving.rules {
-		if c := s.heir(r); c != nil {
-			return c
-		}
-	}
-	return s.backlog.oldest()
-}
-
-// heir returns the call that may have a place with the rule, or nil. Normally that is the oldest call,
-// provided that it has the rule and can wait.
-//
-// In an overload, though, the oldest call is always about to give up, and is followed by a reader or a
-// writer at random. If each change of the kind cost the place, hardly any would reach the head of the
-// queue, and none of the rarer kind. So then the heir is the oldest call that has the rule.
-func (s *scheduler) heir(r lock.Rule) *call {
-	c, oldest := s.backlog.oldestWith(r), s.backlog.oldest()
-	if c == nil || c.overdue || c != oldest && (s.failures < overloadFailures || !oldest.shortOfTime()) {
-		return nil
-	}
-	return c
 }
 
 // hasRoom reports whether the call may get a new place beside so many occupants.
@@ -342,6 +316,9 @@ func (s *scheduler) fail(c *call, err error) {
 func (s *scheduler) addPlace(c *call) *place {
 	p := &place{scheduler: s, rule: c.Rule, joinedAs: c, arrivals: s.arrivals}
 	s.places, s.kind = append(s.places, p), c.Rule.Kind
+	if oldest := s.backlog.oldest(); oldest != nil && oldest != c {
+		oldest.overtaken = true
+	}
 	s.assign(p, c)
 	if !c.overdue { // a try does not queue
 		s.starving.placed(c.Rule)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"io"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -212,56 +211,4 @@ func TestTriesShareAResponse(t *testing.T) {
 		require.Equal(s, lock.ErrLocked, third.err)
 		s.requirePlaces(other)
 	})
-}
-
-// A writer gives up its place. A reader is next, and then another writer.
-func TestPlaceSkipsAnotherKindOnlyInAnOverload(t *testing.T) {
-	for name, c := range map[string]struct {
-		overloaded bool
-		reader     []option
-		skipped    bool
-	}{
-		"overload":     {true, []option{within(3 * time.Second)}, true},
-		"few failures": {false, []option{within(3 * time.Second)}, false},
-		"enough time":  {true, []option{within(5 * time.Second)}, false},
-		"no deadline":  {true, nil, false},
-	} {
-		t.Run(name, func(t *testing.T) {
-			play(t, func(s *scene) {
-				first := s.queue(writer)
-				if c.overloaded {
-					s.overload()
-				}
-				s.ask(reader, c.reader...)
-				later := s.ask(writer)
-				time.Sleep(2 * time.Second)
-				if s.giveUp(first); c.skipped {
-					s.requirePlaces(later)
-				} else {
-					require.Len(s, s.interrupted, 1)
-				}
-			})
-		})
-	}
-}
-
-func TestStarvingKindGetsTheNextPlace(t *testing.T) {
-	for common, rare := range map[lock.Rule]lock.Rule{writer: reader, reader: writer} {
-		play(t, func(s *scene) {
-			holder, deadline := s.hold(common), within(3*time.Second)
-			failing := s.askMany(overloadFailures, rare, deadline)
-			skipped, lucky := s.ask(common, deadline), s.ask(rare, deadline)
-			s.ask(rare, deadline)
-			time.Sleep(2 * time.Second)
-			for _, c := range failing {
-				s.giveUp(c)
-			}
-			s.requirePlaces()
-			s.release(holder)
-			s.requirePlaces(lucky)
-			s.reachHead(lucky.place)
-			s.release(lucky)
-			s.requirePlaces(skipped)
-		})
-	}
 }
