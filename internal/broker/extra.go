@@ -45,7 +45,7 @@ func (e *extras) pick(mainLoad int64) (best *session, full bool) {
 }
 
 // mayGrow reports whether one more session could be renewed in time, given the life of a session and
-// the latency of a write.
+// the latency of a request.
 //
 // A server handles the renewals of a client one at a time, and a follower forwards each to the leader.
 // That takes no longer than a write. All sessions are renewed in each third of their life, and should

@@ -64,10 +64,7 @@ func (h *Held) release(ctx context.Context) (released *hooks.Pending, loss error
 	var found, err error
 	if deadline, _ := wait.Deadline(); b.latency.bound() < time.Until(deadline) {
 		defer h.endRelease(successor)
-		sent := time.Now()
-		if found, err = h.deleteTicket(wait, successor); err != nil && wait.Err() != nil && ctx.Err() == nil {
-			b.latency.observe(sent) // the response would have taken even longer
-		}
+		found, err = h.deleteTicket(wait, successor)
 	} else {
 		reported := make(chan struct{})
 		defer close(reported)
@@ -101,11 +98,7 @@ func (h *Held) deleteTicket(ctx context.Context, successor *place) (loss, err er
 	if successor != nil {
 		next = successor.entry
 	}
-	sent := time.Now()
-	if loss, err = h.place.entry.Release(ctx, next); loss == nil && err == nil {
-		h.broker.latency.observe(sent)
-	}
-	return loss, err
+	return h.place.entry.Release(ctx, next)
 }
 
 // deleteSlowly is deleteTicket for a server that may need longer than the caller waits. When ctx is

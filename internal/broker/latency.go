@@ -14,8 +14,7 @@ const (
 	maxTimeout = 10 * time.Second
 )
 
-// latency records how long etcd has recently taken to apply a write and respond. The zero value is
-// ready to use.
+// latency records how long etcd has recently taken to respond. The zero value is ready to use.
 type latency struct {
 	mu      sync.Mutex
 	latest  time.Duration
@@ -23,14 +22,16 @@ type latency struct {
 	updated time.Time
 }
 
-// observe records the response to a request that was sent at the given time.
-func (l *latency) observe(sent time.Time) {
+// observe records a response that took d.
+func (l *latency) observe(d time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.latest = d; d > maxTimeout {
+		return
+	}
 	now := time.Now()
 	fade := math.Exp2(-float64(now.Sub(l.updated)) / float64(halfLife))
-	l.latest, l.updated = now.Sub(sent), now
-	l.slowest = max(l.latest, time.Duration(fade*float64(l.slowest)))
+	l.slowest, l.updated = max(d, time.Duration(fade*float64(l.slowest))), now
 }
 
 // last returns how long the latest response took.

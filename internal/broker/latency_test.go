@@ -11,9 +11,12 @@ import (
 func TestTimeoutFollowsSlowResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var l latency
-		respondAfter := func(d time.Duration) { l.observe(time.Now().Add(-d)) }
+		respondAfter := l.observe
 		respondAfter(time.Millisecond)
 		require.Equal(t, responseWait, l.timeout())
+
+		respondAfter(time.Minute)
+		require.Equal(t, responseWait, l.timeout(), "that was an outage")
 
 		respondAfter(2 * time.Second)
 		for range 1000 {

@@ -57,6 +57,7 @@ func newPool(client *v3.Client, c lease.Config, identity string, invalid error, 
 	}
 	p.ctx, p.cancel = context.WithCancel(c.Ctx)
 	p.config.Ctx = context.WithoutCancel(c.Ctx) // sessions last until their holders have released
+	p.config.OnResponse = l.observe
 	p.start = sync.OnceFunc(func() { go p.run() })
 	return p
 }
@@ -95,12 +96,10 @@ func (p *pool) run() {
 }
 
 func (p *pool) open() (*session, error) {
-	sent := time.Now()
 	l, err := lease.Open(p.ctx, p.client, p.config)
 	if err != nil {
 		return nil, err
 	}
-	p.latency.observe(sent)
 	return &session{Session: p.group.Add(l, p.identity), opened: time.Now()}, nil
 }
 

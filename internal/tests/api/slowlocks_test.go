@@ -65,6 +65,38 @@ func TestSlowLocks_StuckReleaseIsGivenUpAfterAnOutage(t *testing.T) {
 	})
 }
 
+// A request meets a member that is frozen, and so do the next releases.
+func TestSlowLocks_FrozenMemberDelaysAReleaseByASecond(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		ttl   int
+		stall time.Duration // of all members, instead of one that is frozen for good
+	}{"TTL=6": {6, 0}, "TTL=15": {15, 0}, "TTL=60": {60, 0}, "AnsweredAfterTheHedge": {15, 6 * time.Second}} {
+		t.Run(name, func(t *testing.T) {
+			runService(t, func(t *testing.T, s *service) {
+				p := s.process("process", concurrency.WithTTL(c.ttl))
+				require.NoError(t, p.Do(t.Context(), "lock", noWork))
+				freezeNext := func() {
+					p.setGateway(func(ctx context.Context, _ *pb.TxnRequest) error {
+						p.setGateway(nil)
+						<-ctx.Done()
+						return ctx.Err()
+					})
+				}
+				if p.network.Stall(c.stall); c.stall == 0 {
+					freezeNext()
+				}
+				for range 3 {
+					held := mustAcquire(t, p.Locks, "lock")
+					freezeNext()
+					go held.Release(context.Background())
+					require.NoError(t, s.Do(t.Context(), "lock", noWork, concurrency.MaxWait(1500*time.Millisecond)))
+				}
+			})
+		})
+	}
+}
+
 func TestSlowLocks_JoinWithMetadataOutlastsItsTimeout(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		p := s.process("process", concurrency.WithTTL(600))
