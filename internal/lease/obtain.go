@@ -109,5 +109,7 @@ func (l *Lease) revokeUnused() {
 	// The caller's context may have ended.
 	ctx, cancel := context.WithTimeout(l.client.Ctx(), time.Second)
 	defer cancel()
-	_, _ = l.client.Revoke(v3.WithRequireLeader(ctx), l.id)
+	_, _ = retry.Read(ctx, l.shared.Conn, func(ctx context.Context) (*v3.LeaseRevokeResponse, error) {
+		return l.shared.Conn.Lease().Revoke(ctx, l.id)
+	})
 }

@@ -10,13 +10,18 @@ import (
 	v3 "go.etcd.io/etcd/client/v3"
 )
 
-// Lease returns the client's Lease API, if possible without retries.
+// Lease returns the client's Lease API, without retries unless [Client.LeaseRetries].
 func (c *Client) Lease() v3.Lease {
-	// Only a client with a connection has the call options that make requests wait for one.
-	if service := c.LeaseService(); service != nil && c.client.ActiveConnection() != nil {
-		return v3.NewLeaseFromLeaseClient(leaseService{service}, c.client, 0)
+	if c.LeaseRetries() {
+		return c.client.Lease
 	}
-	return c.client.Lease
+	return v3.NewLeaseFromLeaseClient(leaseService{c.LeaseService()}, c.client, 0)
+}
+
+// LeaseRetries reports whether requests about leases have to pass through client.Lease.
+func (c *Client) LeaseRetries() bool {
+	// Only a client with a connection has the call options that make requests wait for one.
+	return c.client.ActiveConnection() == nil || c.LeaseService() == nil
 }
 
 // LeaseService returns the gRPC service behind client.Lease, or nil if the program has replaced

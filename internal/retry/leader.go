@@ -29,6 +29,9 @@ var leaderOnly = v3.WithRequireLeader(context.Background())
 
 // Value implements [context.Context].
 func (c *leaderContext) Value(key any) any {
+	if key == (leaderKey{}) {
+		return c
+	}
 	value, md := c.Context.Value(key), leaderOnly.Value(key)
 	switch {
 	case md == nil: // key is not that of the metadata
@@ -39,12 +42,29 @@ func (c *leaderContext) Value(key any) any {
 	return v3.WithRequireLeader(c.Context).Value(key)
 }
 
+// leaderKey finds the leaderContext among the parents of a context.
+type leaderKey struct{}
+
+// anyMemberContext undoes a leaderContext among its parents.
+type anyMemberContext struct {
+	context.Context
+	leader *leaderContext
+}
+
+// Value implements [context.Context].
+func (c anyMemberContext) Value(key any) any {
+	if leaderOnly.Value(key) != nil {
+		return c.leader.Context.Value(key)
+	}
+	return c.Context.Value(key)
+}
+
 // leaderSearch is how long [Read] and [Write] look for a member that has a leader. It is enough for
 // an election among the servers.
 const leaderSearch = 5 * time.Second
 
-// Read sends a request for a function that leaves retries to etcd's client. It calls send again only
-// if a member has refused the request unseen, for its token or for lack of a leader.
+// Read sends a request for a function that does not retry. It calls send again only if a member has refused
+// the request unseen, for its token or for lack of a leader. send has to use [Client.KV] or [Client.Lease].
 //
 // If no member has a leader for five seconds, the request is sent without requiring one, so the caller
 // gets the errors that it would get without Read. If ctx itself requires a leader, the first refusal
@@ -67,6 +87,34 @@ func Read[R any](ctx context.Context, c *Client, send func(context.Context) (R, 
 	}
 	err = c.withToken(ctx, attempt)
 	return resp, err
+}
+
+// Get is the Get of etcd's client, on a member that has a leader if there is one.
+func (c *Client) Get(ctx context.Context, key string, opts ...v3.OpOption) (*v3.GetResponse, error) {
+	return likeClient(ctx, c, c.KV(), c.etcd.KV, c.KVReplaced(), func(ctx context.Context, kv v3.KV) (*v3.GetResponse, error) {
+		return kv.Get(ctx, key, opts...)
+	})
+}
+
+// TimeToLive is to the TimeToLive of etcd's client as [Client.Get] is to its Get.
+func (c *Client) TimeToLive(ctx context.Context, id v3.LeaseID) (*v3.LeaseTimeToLiveResponse, error) {
+	return likeClient(ctx, c, c.Lease(), c.etcd.Lease, c.LeaseRetries(), func(ctx context.Context, l v3.Lease) (*v3.LeaseTimeToLiveResponse, error) {
+		return l.TimeToLive(ctx, id)
+	})
+}
+
+// likeClient is [Read] with our API. Other transient errors than a missing leader are left to the retries of
+// the client's API, unless ours has them already.
+func likeClient[API, R any](
+	ctx context.Context, c *Client, ours, clients API, oursRetries bool, send func(context.Context, API) (R, error),
+) (R, error) {
+	if !RequiresLeader(ctx) {
+		resp, err := Read(ctx, c, func(ctx context.Context) (R, error) { return send(ctx, ours) })
+		if err == nil || oursRetries || ctx.Err() != nil || !Transient(err) {
+			return resp, err
+		}
+	}
+	return send(ctx, clients)
 }
 
 // Write is [Read] for a request that must not be applied twice. If the program has wrapped client.KV, it

@@ -2,13 +2,16 @@ package api_test
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
@@ -64,5 +67,96 @@ func TestMemberWithoutALeader_DelaysNoCall(t *testing.T) {
 		require.Equal(t, "I", string(etcdtest.Keys(t, outside, "count")[0].Value))
 		quickly(func() error { return e.Resign(ctx) })
 		quickly(s.Close)
+	})
+}
+
+// leaderless returns a client whose members all lack a leader once lose has been called. It counts their refusals.
+func leaderless(b *virtual.Bubble, wrapped bool) (c *clientv3.Client, lose func(), refusals *atomic.Int64) {
+	var lost atomic.Bool
+	refusals = new(atomic.Int64)
+	c, _ = b.Client("client", grpc.WithChainUnaryInterceptor(func(
+		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+	) error {
+		switch {
+		case !lost.Load():
+			return invoke(ctx, method, req, reply, cc, opts...)
+		case retry.RequiresLeader(ctx):
+			refusals.Add(1)
+			return rpctypes.ErrGRPCNoLeader
+		}
+		if retry.Sleep(ctx, 7*time.Second); ctx.Err() != nil {
+			return status.FromContextError(ctx.Err()).Err()
+		}
+		return rpctypes.ErrGRPCTimeout
+	}))
+	if wrapped {
+		counted(b.T(), c)
+	}
+	return c, func() { lost.Store(true) }, refusals
+}
+
+func TestClusterWithoutALeader_GetsFewRequests(t *testing.T) {
+	t.Parallel()
+	calls := map[string]func(context.Context, *concurrency.Session) error{
+		"Leader": func(ctx context.Context, s *concurrency.Session) error {
+			_, err := concurrency.NewElection(s, "job").Leader(ctx)
+			return err
+		},
+		"Leaders": func(ctx context.Context, s *concurrency.Session) (err error) {
+			for _, err = range concurrency.LeadersOf(ctx, s.Client(), "job") {
+			}
+			return err
+		},
+		"Inspect": func(ctx context.Context, s *concurrency.Session) error {
+			_, err := concurrency.Inspect(ctx, s.Client(), "job")
+			return err
+		},
+		"NewSTM": func(ctx context.Context, s *concurrency.Session) error {
+			_, err := concurrency.NewSTM(s.Client(), func(stm concurrency.STM) error { stm.Get("key"); return nil }, concurrency.WithAbortContext(ctx))
+			return err
+		},
+		"NewSession": func(ctx context.Context, s *concurrency.Session) error {
+			_, err := concurrency.NewSession(s.Client(), concurrency.WithContext(ctx))
+			return err
+		},
+		"WithLease": func(ctx context.Context, s *concurrency.Session) error {
+			_, err := concurrency.NewSession(s.Client(), concurrency.WithContext(ctx), concurrency.WithLease(s.Lease()))
+			return err
+		},
+		"Close": func(ctx context.Context, s *concurrency.Session) error { return s.CloseContext(ctx) },
+	}
+	for name, call := range calls {
+		for suffix, wrapped := range map[string]bool{"": false, "/Wrapped": true} {
+			t.Run(name+suffix, func(t *testing.T) {
+				virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+					t := b.T()
+					c, lose, refusals := leaderless(b, wrapped)
+					s, err := concurrency.NewSession(c)
+					require.NoError(t, err)
+					b.Sleep(2 * time.Second)
+					lose()
+					ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+					defer cancel()
+					require.ErrorIs(t, call(ctx, s), context.DeadlineExceeded)
+					require.LessOrEqual(t, refusals.Load(), int64(20))
+				})
+			})
+		}
+	}
+}
+
+func TestMemberWithoutALeader_DelaysNoReadOfAWrappedClient(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		c, _ := b.Client("client", cutOffMember())
+		counted(t, c)
+		require.NoError(t, within(t, 500*time.Millisecond, func() error {
+			s, err := concurrency.NewSession(c)
+			if err != nil {
+				return err
+			}
+			_, err = concurrency.Inspect(t.Context(), c, "job")
+			return errors.Join(err, s.Close())
+		}))
 	})
 }
