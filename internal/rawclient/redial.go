@@ -48,10 +48,10 @@ func (c *Client) Redial() {
 	}
 }
 
-// Connect calls Redial if the client has no connection. Call it before a request that would wait
-// for one.
+// Connect calls Redial if the client has no connection, even if it has not tried yet. Call it before a
+// request that would wait for one.
 func (c *Client) Connect() {
-	if c.Disconnected() {
+	if conn := c.client.ActiveConnection(); conn != nil && conn.GetState() != connectivity.Ready {
 		c.Redial()
 	}
 }
