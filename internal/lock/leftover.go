@@ -20,7 +20,7 @@ func (p participant) creatorOrHeir(t Ticket) (_ participant, ok bool) {
 	if creator := p.session.creatorOf(t.Key); creator != nil {
 		return participant{session: creator, prefix: p.prefix}, true
 	}
-	return p.singleKey(), p.isOfLease(t) && !p.table().usedByPeer(t.Key)
+	return p.singleKey(), p.isOfLease(t)
 }
 
 // isOfLease reports whether the ticket is the session's key without a suffix, or was inherited. A newer
@@ -48,11 +48,11 @@ func (p participant) leaseRanges() (ranges []keyRange) {
 	return ranges
 }
 
-// judge returns the verdict on a ticket that was seen in the queue. It is keep for those of others, and
-// for the participant's own keys, which are left to its join.
+// judge returns the verdict on a ticket that was seen in the queue. It is keep for those of others, for
+// those that another client of the process uses, and for the participant's own keys, which are left to its join.
 func (p participant) judge(t Ticket) (decider participant, v verdict) {
 	decider, ok := p.creatorOrHeir(t)
-	if ok && !slices.Contains(p.ownKeys(), t.Key) {
+	if ok && !slices.Contains(p.ownKeys(), t.Key) && !p.table().usedByPeer(t.Key) {
 		decider.withKey(t.Key, func(k *sharedKey) { v = k.seenInQueue(t.Rev) })
 	}
 	return decider, v

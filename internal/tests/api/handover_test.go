@@ -41,6 +41,7 @@ func eachHandOver(t *testing.T, test func(t *testing.T, p predecessor)) {
 				if h.adopted {
 					opts = append(opts, concurrency.WithLease(granted(t, l.outside, 60)))
 				}
+				l.name = prefix(t) // all servers in virtual time grant the same lease IDs
 				l.session = session(t, l.client, opts...)
 				l.mutex = l.handle()
 				p := predecessor{l, l.session.Lease(), cancel}
@@ -200,6 +201,7 @@ func TestHandOver_SuccessorContinuesWithTheTicket(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			virtualLockTest(t, func(t *testing.T, l *lockTest) {
 				ctx := t.Context()
+				l.name = prefix(t)
 				former, successor := l.session, session(t, l.outside, concurrency.WithLease(l.session.Lease()))
 				if c.granted {
 					former, successor = successor, former
