@@ -54,15 +54,21 @@ func TestContracts(t *testing.T) {
 	}
 }
 
-// replaceLibrary replaces the root package and its internal dependencies with the current ones. The
-// tests, their servers and their faults stay as they were released.
+// replaceLibrary replaces the public packages and their internal dependencies with the current ones. The
+// contract tests, their servers and their faults stay as they were released.
 func (r *release) replaceLibrary(t *testing.T) {
-	list := command(t, r.root, "go", "list", "-deps", "-f",
-		`{{if and .Module .Module.Main}}.{{slice .ImportPath (len .Module.Path)}} {{join .GoFiles " "}}{{end}}`, ".")
+	const format = `{{if and .Module .Module.Main}}.{{slice .ImportPath (len .Module.Path)}} {{join .GoFiles " "}}{{end}}`
+	list := command(t, r.root, "go", append([]string{"list", "-deps", "-f", format}, r.packages()...)...)
 	require.NotEmpty(t, list)
 	for line := range strings.Lines(list) {
 		dir, files, _ := strings.Cut(line, " ")
-		r.remove(t, filepath.Join(dir, "*.go"))
+		old, err := filepath.Glob(filepath.Join(r.dir, dir, "*.go"))
+		require.NoError(t, err)
+		for _, file := range old {
+			if !strings.HasSuffix(file, "_test.go") || !slices.Contains(r.packages()[1:], dir) {
+				require.NoError(t, os.Remove(file))
+			}
+		}
 		for file := range strings.FieldsSeq(files) {
 			r.copyCurrent(t, filepath.Join(dir, file))
 		}
@@ -71,8 +77,8 @@ func (r *release) replaceLibrary(t *testing.T) {
 
 // runContract returns the output of each test that has failed other than through a subtest.
 func (r *release) runContract(t *testing.T) (failures map[string]string) {
-	cmd := exec.CommandContext(t.Context(), "go", "test", "-json", "-count=1", "-vet=off",
-		"-skip", r.Obsolete.Tests, "./"+r.Contract)
+	args := []string{"test", "-json", "-count=1", "-p=1", "-vet=off", "-skip", r.Obsolete.Tests, "./" + r.Contract}
+	cmd := exec.CommandContext(t.Context(), "go", append(args, r.packages()[1:]...)...)
 	cmd.Dir, cmd.Stderr = r.dir, os.Stderr
 	out, err := cmd.Output()
 

@@ -37,6 +37,7 @@ type release struct {
 	Version  string                                 // a commit or a tag
 	About    string                                 // what was released
 	Peer     []string                               // the files of the command peer that the version can be built with
+	Packages []string                               // the folders of its packages beside the root; their tests count as contract tests
 	Accepted []struct{ Difference, Because string } // incompatible changes of the API
 
 	Contract  string       // the folder of the contract tests
@@ -77,7 +78,9 @@ func TestReleased(t *testing.T) {
 				r.copyCurrent(t, filepath.Join(peerDir, file))
 			}
 			t.Run("API", func(t *testing.T) { t.Parallel(); r.compareAPI(t) })
-			t.Run("examples", func(t *testing.T) { t.Parallel(); r.vetExamples(t) })
+			for _, pkg := range r.packages() {
+				t.Run("examples of "+pkg, func(t *testing.T) { t.Parallel(); r.vetExamples(t, pkg) })
+			}
 			t.Run("locks", func(t *testing.T) {
 				t.Parallel()
 				released := startPeer(t, r.dir, filepath.Join(r.dir, "peer.exe"), server)
@@ -86,6 +89,15 @@ func TestReleased(t *testing.T) {
 			})
 		})
 	}
+}
+
+// packages returns the public packages of the version, as the go command names them.
+func (r *release) packages() []string {
+	all := []string{"."}
+	for _, dir := range r.Packages {
+		all = append(all, "./"+dir)
+	}
+	return all
 }
 
 // command runs a command in the folder and returns its output.
@@ -134,11 +146,12 @@ func (r *release) copyCurrent(t *testing.T, file string) {
 func (r *release) compareAPI(t *testing.T) {
 	// With -n, the go command builds the tool and prints its path.
 	apidiff := strings.TrimSpace(command(t, r.root, "go", "tool", "-n", "-modfile=tools.mod", "apidiff"))
-	command(t, r.dir, apidiff, "-w", "released.api", ".")
-	out := command(t, r.root, apidiff, "-incompatible", filepath.Join(r.dir, "released.api"), ".")
 	var found, accepted []string
-	for line := range strings.Lines(out) {
-		found = append(found, strings.TrimSpace(strings.TrimPrefix(line, "- ")))
+	for _, pkg := range r.packages() {
+		command(t, r.dir, apidiff, "-w", "released.api", pkg)
+		for line := range strings.Lines(command(t, r.root, apidiff, "-incompatible", filepath.Join(r.dir, "released.api"), pkg)) {
+			found = append(found, strings.TrimSpace(strings.TrimPrefix(line, "- ")))
+		}
 	}
 	for _, a := range r.Accepted {
 		require.NotEmpty(t, a.Because, "no reason for accepting %q", a.Difference)
@@ -148,22 +161,22 @@ func (r *release) compareAPI(t *testing.T) {
 }
 
 // vetExamples compiles the released examples against the present package.
-func (r *release) vetExamples(t *testing.T) {
+func (r *release) vetExamples(t *testing.T, pkg string) {
 	replace := map[string]string{}
-	tests, err := filepath.Glob(filepath.Join(r.root, "*_test.go"))
+	tests, err := filepath.Glob(filepath.Join(r.root, pkg, "*_test.go"))
 	require.NoError(t, err)
 	for _, test := range tests {
 		replace[test] = "" // which removes it
 	}
-	examples, err := filepath.Glob(filepath.Join(r.dir, "example*_test.go"))
+	examples, err := filepath.Glob(filepath.Join(r.dir, pkg, "example*_test.go"))
 	require.NoError(t, err)
 	require.NotEmpty(t, examples)
 	for _, example := range examples {
-		replace[filepath.Join(r.root, filepath.Base(example))] = example
+		replace[filepath.Join(r.root, pkg, filepath.Base(example))] = example
 	}
 	overlay, err := json.Marshal(struct{ Replace map[string]string }{replace})
 	require.NoError(t, err)
-	file := filepath.Join(r.dir, "overlay.json")
+	file := filepath.Join(r.dir, pkg, "overlay.json")
 	require.NoError(t, os.WriteFile(file, overlay, 0o600))
-	command(t, r.root, "go", "vet", "-overlay", file, ".")
+	command(t, r.root, "go", "vet", "-overlay", file, pkg)
 }

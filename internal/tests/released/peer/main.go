@@ -17,6 +17,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency"
 )
@@ -34,6 +35,8 @@ var kinds = map[string]func(s *concurrency.Session, name string) handle{
 		return handle{func(ctx context.Context) error { return e.Campaign(ctx, "value") }, e.Resign}
 	},
 }
+
+var dialOptions []grpc.DialOption
 
 // Peer has the methods that the other process calls.
 type Peer struct {
@@ -83,7 +86,7 @@ func (p *Peer) Release(name string, _ *struct{}) error {
 }
 
 func main() {
-	client, err := clientv3.New(clientv3.Config{Endpoints: os.Args[1:], Logger: zap.NewNop()})
+	client, err := clientv3.New(clientv3.Config{Endpoints: os.Args[1:], Logger: zap.NewNop(), DialOptions: dialOptions})
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -1,0 +1,5 @@
+package main
+
+import "example.com/etcd/concurrency/failover"
+
+func init() { dialOptions = failover.DialOptions() }
