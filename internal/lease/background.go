@@ -11,14 +11,14 @@ import (
 type background struct {
 	running sync.WaitGroup
 	closed  bool            // no more work may start
-	ctx     context.Context // canceled by Close; nil until there is work
+	ctx     context.Context // of the work; nil until there is some
 	cancel  context.CancelFunc
 }
 
 // Go runs work on a goroutine for which [Lease.Close] waits, and closes the channel when
-// work has returned. After Close it only closes the channel.
+// work has returned. Once Close has stopped the work, it only closes the channel.
 //
-// The context of work is canceled only when the session or the client is closed, because keys that
+// The context of work is canceled only by Close or when the client is closed, because keys that
 // are left behind block others for as long as the lease lives.
 func (l *Lease) Go(work func(ctx context.Context)) <-chan struct{} {
 	done := make(chan struct{})
@@ -31,9 +31,9 @@ func (l *Lease) Go(work func(ctx context.Context)) <-chan struct{} {
 	if l.background.ctx == nil {
 		l.background.ctx, l.background.cancel = context.WithCancel(context.Background())
 	}
+	l.beginUseLocked()
 	l.background.running.Go(func() {
 		defer close(done)
-		l.BeginUse()
 		defer l.EndUse()
 		ctx, cancel := contexts.Join(l.client.Ctx(), l.background.ctx)
 		defer cancel()
@@ -50,6 +50,10 @@ func (l *Lease) Go(work func(ctx context.Context)) <-chan struct{} {
 func (l *Lease) BeginUse() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.beginUseLocked()
+}
+
+func (l *Lease) beginUseLocked() {
 	if l.users++; l.users == 1 {
 		l.detach = context.AfterFunc(l.client.Ctx(), func() { l.end(clientClosed) })
 	}
@@ -61,5 +65,25 @@ func (l *Lease) EndUse() {
 	defer l.mu.Unlock()
 	if l.users--; l.users == 0 {
 		l.detach()
+		if l.idle != nil {
+			close(l.idle)
+			l.idle = nil
+		}
 	}
+}
+
+// unused returns a channel that is closed when the lease has no user.
+func (l *Lease) unused() <-chan struct{} {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	idle := l.idle
+	if idle == nil {
+		idle = make(chan struct{})
+	}
+	if l.users == 0 {
+		close(idle)
+	} else {
+		l.idle = idle
+	}
+	return idle
 }

@@ -41,9 +41,9 @@ func (a *attempt) failed(ctx context.Context, err error) error {
 	if err != lease.ErrSessionExpired {
 		return err
 	}
-	// Of several keys some may be left, and a lease may outlive the deadline of its session. In these cases
-	// the attempt keeps its ticket, so that abandon deletes it.
-	if a.more != nil || a.lossCause() == lease.ErrDeadline {
+	// Of several keys some may be left, and a lease may outlive the deadline or the Close of its session. In
+	// these cases the attempt keeps its ticket, so that abandon deletes it.
+	if cause := a.lossCause(); a.more != nil || cause == lease.ErrDeadline || cause == context.Canceled {
 		return a.lease().Verify(ctx)
 	}
 	t := a.queue.mine

@@ -1,0 +1,97 @@
+package api_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+)
+
+// A handler has a session that it closes after its context has been canceled, so that the lease is not revoked.
+type handler struct {
+	*lockTest
+	holder
+	ctx    context.Context
+	cancel context.CancelFunc
+	close  func() error
+}
+
+func eachHandler(t *testing.T, test func(t *testing.T, h handler)) {
+	t.Parallel()
+	for name, withContext := range map[string]bool{"WithContext": true, "CloseContext": false} {
+		t.Run(name, func(t *testing.T) {
+			eachLock(t, handleKinds, func(t *testing.T, l *lockTest, _ holder) {
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
+				l.network.SetRoundTrip(virtual.RoundTrip{Min: 10 * time.Millisecond, Max: 10 * time.Millisecond})
+				h := handler{lockTest: l, ctx: ctx, cancel: cancel, close: func() error { return l.session.CloseContext(ctx) }}
+				if withContext {
+					l.session = session(t, l.client, concurrency.WithContext(ctx))
+					h.close = l.session.Close
+				}
+				h.holder = l.kind.handle(l.session, l.name)
+				test(t, h)
+			})
+		})
+	}
+}
+
+// requireNoKeyAfterExit closes the session, and then the client as a process does that exits.
+func (h handler) requireNoKeyAfterExit(t *testing.T) {
+	t.Helper()
+	require.Equal(t, context.Canceled, within(t, 100*time.Millisecond, h.close))
+	h.client.Close()
+	require.Empty(t, etcdtest.Keys(t, h.outside, h.name))
+}
+
+func TestDeferredClose_FinishesARelease(t *testing.T) {
+	eachHandler(t, func(t *testing.T, h handler) {
+		require.NoError(t, h.take(h.ctx))
+		h.cancel()
+		require.ErrorIs(t, h.giveBack(h.ctx), context.Canceled)
+		h.requireNoKeyAfterExit(t)
+	})
+}
+
+func TestDeferredClose_FinishesACallThatGivesUp(t *testing.T) {
+	eachHandler(t, func(t *testing.T, h handler) {
+		join := h.faults.HoldAnswer(fault.Txn, 1)
+		call := etcdtest.Go(func() error { return h.take(h.ctx) })
+		requireClosed(t, join.Reached(), "the join")
+		h.cancel()
+		h.requireNoKeyAfterExit(t)
+		require.ErrorIs(t, call.Wait(t), context.Canceled)
+	})
+}
+
+func TestDeferredClose_LeavesAReleaseToOutlastAnOutage(t *testing.T) {
+	eachHandler(t, func(t *testing.T, h handler) {
+		require.NoError(t, h.take(h.ctx))
+		outage := h.faults.HoldAll(fault.Txn)
+		h.cancel()
+		require.ErrorIs(t, h.giveBack(h.ctx), context.Canceled)
+		require.Equal(t, context.Canceled, within(t, 600*time.Millisecond, h.close))
+		time.Sleep(stallTime)
+		outage.Open()
+		time.Sleep(time.Second)
+		require.Empty(t, etcdtest.Keys(t, h.outside, h.name))
+	})
+}
+
+func TestDeferredClose_TakesAWaiterOutOfTheQueue(t *testing.T) {
+	eachHandler(t, func(t *testing.T, h handler) {
+		h.held(t)
+		call := startBlocked(t, t.Context(), h.take)
+		h.cancel()
+		require.Equal(t, context.Canceled, within(t, 600*time.Millisecond, h.close))
+		require.ErrorIs(t, call.Wait(t), concurrency.ErrSessionExpired)
+		time.Sleep(time.Second)
+		require.Empty(t, h.sessionKeys(t))
+	})
+}
