@@ -469,7 +469,7 @@ func abortConflicts(e *env) error {
 }
 
 func writeOrder(e *env) error {
-	const n = 10
+	const n = 60 // upstream uses a map, which may have a few keys in order by chance
 	keys := e.keys(n)
 	for i, key := range keys {
 		e.put(key, strconv.Itoa(i))
