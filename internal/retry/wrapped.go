@@ -17,12 +17,14 @@ import (
 const (
 	// leaderCheckDelay leaves the client time to try each member.
 	leaderCheckDelay = 50 * time.Millisecond
+	// leaderChecks is how many refusals in a row are unlikely to have come from the same member.
+	leaderChecks = 6
 	// leaderKnownFor is how long a response shows that the cluster has a leader.
 	leaderKnownFor = time.Second
 )
 
 // retriedByClient calls send, which passes through the retries of etcd's client. If there is no prompt response
-// and a member says that it has no leader, it starts over without requiring one, so that the request waits there.
+// and no member has a leader, it starts over without requiring one, so that the request waits there.
 func retriedByClient[R any](ctx context.Context, c *Client, send func(context.Context) (R, error)) (R, error) {
 	leader, ok := ctx.Value(leaderKey{}).(*leaderContext)
 	if !ok {
@@ -36,7 +38,7 @@ func retriedByClient[R any](ctx context.Context, c *Client, send func(context.Co
 	defer checking.Wait()
 	defer cancel(nil)
 	checking.Go(func() {
-		if Sleep(first, leaderCheckDelay); first.Err() == nil && !c.leaderKnown() && errors.Is(c.Ping(first), rpctypes.ErrNoLeader) {
+		if Sleep(first, leaderCheckDelay); c.leaderless(first) {
 			cancel(rpctypes.ErrNoLeader)
 		}
 	})
@@ -48,6 +50,22 @@ func retriedByClient[R any](ctx context.Context, c *Client, send func(context.Co
 		return send(anyMemberContext{ctx, leader})
 	}
 	return resp, err
+}
+
+// leaderless reports whether the members lack a leader.
+func (c *Client) leaderless(ctx context.Context) bool {
+	for range leaderChecks {
+		if ctx.Err() != nil || c.leaderKnown() {
+			return false
+		}
+		if err := c.Ping(ctx); !errors.Is(err, rpctypes.ErrNoLeader) {
+			if err == nil {
+				c.sawLeader()
+			}
+			return false
+		}
+	}
+	return true
 }
 
 func (c *Client) sawLeader() { c.leaderSeen.Store(new(time.Now())) }

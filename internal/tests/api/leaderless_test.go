@@ -148,15 +148,19 @@ func TestClusterWithoutALeader_GetsFewRequests(t *testing.T) {
 func TestMemberWithoutALeader_DelaysNoReadOfAWrappedClient(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t := b.T()
-		c, _ := b.Client("client", cutOffMember())
+		c, network := b.Client("client", cutOffMember())
 		counted(t, c)
-		require.NoError(t, within(t, 500*time.Millisecond, func() error {
-			s, err := concurrency.NewSession(c)
-			if err != nil {
-				return err
-			}
-			_, err = concurrency.Inspect(t.Context(), c, "job")
-			return errors.Join(err, s.Close())
-		}))
+		network.SetRoundTrip(virtual.RoundTrip{Min: 80 * time.Millisecond, Max: 80 * time.Millisecond})
+		for range 10 {
+			require.NoError(t, within(t, time.Second, func() error {
+				s, err := concurrency.NewSession(c)
+				if err != nil {
+					return err
+				}
+				_, err = concurrency.Inspect(t.Context(), c, "job")
+				return errors.Join(err, s.Close())
+			}))
+			b.Sleep(2 * time.Second)
+		}
 	})
 }
