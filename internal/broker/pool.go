@@ -120,7 +120,7 @@ func (p *pool) retire(s *session) error {
 	if s.lent.Load() && context.Cause(l.Ctx()) == lease.ErrDeadline {
 		retry.Sleep(p.client.Ctx(), time.Until(l.Deadline())+p.config.Margin)
 	}
-	return l.Close(context.Background())
+	return l.Close(context.Background(), 0)
 }
 
 func (p *pool) noteCloseErr(err error) {

@@ -3,6 +3,7 @@ package lease
 import (
 	"context"
 	"sync"
+	"time"
 
 	"example.com/etcd/concurrency/internal/contexts"
 )
@@ -42,6 +43,22 @@ func (l *Lease) Go(work func(ctx context.Context)) <-chan struct{} {
 	return done
 }
 
+// refuseWork makes [Lease.Go] start nothing any more.
+func (l *Lease) refuseWork() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.background.closed = true
+}
+
+// stopWork is refuseWork, and also cancels the work that is running and waits for it.
+func (l *Lease) stopWork() {
+	l.refuseWork()
+	if l.background.cancel != nil {
+		l.background.cancel()
+	}
+	l.background.running.Wait()
+}
+
 // BeginUse records a user of the lease: the open session, a call of a lock, or background work. While
 // there is one, closing the client ends the session at once.
 //
@@ -72,18 +89,19 @@ func (l *Lease) EndUse() {
 	}
 }
 
-// unused returns a channel that is closed when the lease has no user.
-func (l *Lease) unused() <-chan struct{} {
+// awaitUnused waits up to the timeout until the lease has no user.
+func (l *Lease) awaitUnused(timeout time.Duration) {
 	l.mu.Lock()
-	defer l.mu.Unlock()
+	if l.users > 0 && l.idle == nil {
+		l.idle = make(chan struct{})
+	}
 	idle := l.idle
+	l.mu.Unlock()
 	if idle == nil {
-		idle = make(chan struct{})
+		return
 	}
-	if l.users == 0 {
-		close(idle)
-	} else {
-		l.idle = idle
+	select {
+	case <-idle:
+	case <-time.After(timeout):
 	}
-	return idle
 }

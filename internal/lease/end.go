@@ -107,22 +107,23 @@ func (l *Lease) Orphan() {
 // Close ends the session, waits for its renewals and background work, and revokes the lease. ctx bounds
 // only the revocation; the rest is canceled and returns promptly.
 //
-// If ctx or Config.Ctx is done already, no revocation will delete the keys. So the background work goes on,
-// as it does after Orphan.
-func (l *Lease) Close(ctx context.Context) error {
+// If ctx or Config.Ctx is done already, no revocation will delete the keys. So the calls and the background work
+// get the grace period to do that, in case the program is about to exit. They go on afterwards, unless the lease
+// may be handed on: a late deletion could then hit a ticket with which another client has continued.
+func (l *Lease) Close(ctx context.Context, grace time.Duration) error {
 	defer l.trace.Wait() // no hook is called after Close
-	revokes := l.closeRevokes(ctx)
-	l.mu.Lock()
-	l.background.closed = l.background.closed || revokes
-	l.mu.Unlock()
+	revokes, again := ctx.Err() == nil && l.parent.Err() == nil, l.Closed()
+	if revokes {
+		l.refuseWork()
+	}
 	// The session owns nothing from here on, so others may acquire its locks.
 	l.end(closed)
 	l.renewal.Wait()
-	if revokes {
-		if l.background.cancel != nil {
-			l.background.cancel()
-		}
-		l.background.running.Wait()
+	if !revokes && !again {
+		l.awaitUnused(grace)
+	}
+	if revokes || l.MayBeHandedOn() {
+		l.stopWork()
 	}
 	l.keptWatch.Close()
 	// Revoking is worth trying until the lease expires, and for a second at least: the server may keep it
@@ -143,22 +144,8 @@ func (l *Lease) Close(ctx context.Context) error {
 	return err
 }
 
-func (l *Lease) closeRevokes(ctx context.Context) bool {
-	return ctx.Err() == nil && l.parent.Err() == nil
-}
-
-// Drain precedes Close(ctx). If that will not revoke the lease, Drain ends the session, and waits up to the
-// timeout for its calls and background work. They have keys to delete, and the program may be about to exit.
-func (l *Lease) Drain(ctx context.Context, timeout time.Duration) {
-	if l.closeRevokes(ctx) || l.lost.Err() != nil {
-		return
-	}
-	l.end(orphaned)
-	select {
-	case <-l.unused():
-	case <-time.After(timeout):
-	}
-}
+// Closed reports whether Close is why the lease can no longer be used.
+func (l *Lease) Closed() bool { return context.Cause(l.lost) == closed.cause }
 
 // Revoke revokes the lease of a closed session. It retries until ctx is done or the client is closed.
 func (l *Lease) Revoke(ctx context.Context) error {

@@ -57,3 +57,11 @@ func (l *Lease) Verify(ctx context.Context) error {
 	}
 	return ErrSessionExpired
 }
+
+// DoAfterLoss is [Do] for a lease that may still exist although its session has given it up. It retries until ctx is
+// done or the client is closed.
+func DoAfterLoss[R any](ctx context.Context, l *Lease, send func(context.Context) (R, error)) (R, error) {
+	ctx, cancel := retry.UntilClosed(ctx, l.client)
+	defer cancel()
+	return retry.Call(ctx, l.shared.Caller(l.FailoverTimeout(), nil), send)
+}

@@ -42,8 +42,9 @@ func (a *attempt) failed(ctx context.Context, err error) error {
 		return err
 	}
 	// Of several keys some may be left, and a lease may outlive the deadline or the Close of its session. In
-	// these cases the attempt keeps its ticket, so that abandon deletes it.
-	if cause := a.lossCause(); a.more != nil || cause == lease.ErrDeadline || cause == context.Canceled {
+	// these cases the attempt keeps its ticket, so that abandon deletes it. After Close, though, a successor
+	// may be waiting with it.
+	if l := a.lease(); a.more != nil || a.lossCause() == lease.ErrDeadline || l.Closed() && !l.MayBeHandedOn() {
 		return a.lease().Verify(ctx)
 	}
 	t := a.queue.mine

@@ -1,7 +1,12 @@
 package lock
 
-// maxRemembered is for how many keys, at least, a [history] knows exactly which tickets have ended.
-const maxRemembered = 1024
+import "hash/maphash"
+
+// maxRemembered is for how many keys, at least, a [history] knows exactly which tickets have ended. That takes
+// less than a megabyte.
+const maxRemembered = 14_000
+
+var keySeed = maphash.MakeSeed()
 
 // A history is what remains of the ownKeys of a lease that have been forgotten: for each key, a revision
 // up to which its tickets may have ended. A call must not continue with those, if a restore brings one back.
@@ -11,7 +16,7 @@ const maxRemembered = 1024
 // So the latest of those keys have a number each. The zero value is empty.
 type history struct {
 	private       int64            // for all keys that only this client puts
-	recent, older map[string]int64 // for the others
+	recent, older map[uint64]int64 // for the others, by their hash
 	dropped       int64            // for those that the maps had no room for
 }
 
@@ -21,10 +26,11 @@ func (h *history) doubtfulUpTo(key string, private, adopted bool) int64 {
 	if private {
 		return h.private
 	}
-	if rev, ok := h.recent[key]; ok {
+	hash := maphash.String(keySeed, key)
+	if rev, ok := h.recent[hash]; ok {
 		return rev
 	}
-	if rev, ok := h.older[key]; ok || adopted {
+	if rev, ok := h.older[hash]; ok || adopted {
 		return rev
 	}
 	return h.dropped
@@ -40,17 +46,17 @@ func (h *history) add(key string, private bool, rev int64) {
 		for _, rev := range h.older {
 			h.dropped = max(h.dropped, rev)
 		}
-		h.recent, h.older = map[string]int64{}, h.recent
+		h.recent, h.older = map[uint64]int64{}, h.recent
 	}
-	h.recent[key] = rev
+	h.recent[maphash.String(keySeed, key)] = rev
 }
 
 // rewind is called when a restore has turned the revisions back to rev. Otherwise new tickets would be doubtful.
 func (h *history) rewind(rev int64) {
 	h.private, h.dropped = min(h.private, rev), min(h.dropped, rev)
-	for _, revs := range []map[string]int64{h.recent, h.older} {
-		for key := range revs {
-			revs[key] = min(revs[key], rev)
+	for _, revs := range []map[uint64]int64{h.recent, h.older} {
+		for hash := range revs {
+			revs[hash] = min(revs[hash], rev)
 		}
 	}
 }

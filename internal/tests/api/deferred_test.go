@@ -89,9 +89,22 @@ func TestDeferredClose_TakesAWaiterOutOfTheQueue(t *testing.T) {
 		h.held(t)
 		call := startBlocked(t, t.Context(), h.take)
 		h.cancel()
-		require.Equal(t, context.Canceled, within(t, 600*time.Millisecond, h.close))
+		require.Equal(t, context.Canceled, within(t, 100*time.Millisecond, h.close))
 		require.ErrorIs(t, call.Wait(t), concurrency.ErrSessionExpired)
-		time.Sleep(time.Second)
 		require.Empty(t, h.sessionKeys(t))
+	})
+}
+
+func TestDeferredClose_LeavesACleanupToOutlastAnOutage(t *testing.T) {
+	eachHandler(t, func(t *testing.T, h handler) {
+		join := h.faults.HoldAnswer(fault.Txn, 1)
+		call := etcdtest.Go(func() error { return h.take(h.ctx) })
+		requireClosed(t, join.Reached(), "the join")
+		h.network.Stall(stallTime)
+		h.cancel()
+		require.ErrorIs(t, call.Wait(t), context.Canceled)
+		require.Equal(t, context.Canceled, within(t, 600*time.Millisecond, h.close))
+		time.Sleep(stallTime)
+		require.Empty(t, etcdtest.Keys(t, h.outside, h.name))
 	})
 }

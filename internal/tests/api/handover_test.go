@@ -167,6 +167,33 @@ func TestHandOver_TicketThatWasWaitedWithIsDeleted(t *testing.T) {
 	})
 }
 
+func TestHandOver_CloseEndsAReleaseThatIsLate(t *testing.T) {
+	eachHandOver(t, func(t *testing.T, p predecessor) {
+		require.NoError(t, p.mutex.Lock(t.Context()))
+		outage := p.faults.HoldAll(fault.Txn)
+		p.end()
+		require.Equal(t, context.Canceled, p.mutex.Unlock(cancelled()))
+		require.Equal(t, context.Canceled, p.session.CloseContext(cancelled()))
+		h := lockOf(p.successor(t), p.name)
+		require.NoError(t, h.take(t.Context()))
+		outage.Open()
+		p.requireKeeps(t, h)
+	})
+}
+
+func TestHandOver_CloseLeavesTheTicketOfAWaiterToTheSuccessor(t *testing.T) {
+	eachHandOver(t, func(t *testing.T, p predecessor) {
+		rival := p.held(t)
+		former := startBlocked(t, t.Context(), p.mutex.Lock)
+		p.end()
+		next := startBlocked(t, t.Context(), lockOf(p.successor(t), p.name).take)
+		require.Equal(t, context.Canceled, p.session.CloseContext(cancelled()))
+		require.Equal(t, concurrency.ErrSessionExpired, former.Wait(t))
+		require.NoError(t, rival.Unlock(t.Context()))
+		require.NoError(t, next.Wait(t))
+	})
+}
+
 // No other client uses the key of a reader.
 func TestHandOver_KeysWithASuffixAreStillCleanedUp(t *testing.T) {
 	eachHandOver(t, func(t *testing.T, p predecessor) {
@@ -194,16 +221,13 @@ func TestHandOver_LeaseThatNobodyWasGivenIsCleanedUp(t *testing.T) {
 
 func TestHandOver_SuccessorContinuesWithTheTicket(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct {
-		granted  bool // the successor has granted the lease, and gets it back
-		releases int
-	}{"Adopted": {false, 2100}, "Granted": {true, 10}} {
+	for name, getsItBack := range map[string]bool{"Adopted": false, "Granted": true} {
 		t.Run(name, func(t *testing.T) {
 			virtualLockTest(t, func(t *testing.T, l *lockTest) {
 				ctx := t.Context()
 				l.name = prefix(t)
 				former, successor := l.session, session(t, l.outside, concurrency.WithLease(l.session.Lease()))
-				if c.granted {
+				if getsItBack {
 					former, successor = successor, former
 				}
 				useOnce := func(name string) {
@@ -213,10 +237,8 @@ func TestHandOver_SuccessorContinuesWithTheTicket(t *testing.T) {
 				term := leadershipOf(former, l.name)
 				require.NoError(t, term.take(ctx))
 				token := term.Rev()
-				for range c.releases {
-					useOnce(prefix(t))
-					time.Sleep(time.Millisecond)
-				}
+				useOnce(prefix(t))
+				require.NoError(t, concurrency.NewRWMutex(successor, prefix(t)).RDo(ctx, func(context.Context) error { return nil }))
 				former.Orphan()
 				next := leadershipOf(successor, l.name)
 				require.NoError(t, next.take(ctx))
