@@ -50,13 +50,12 @@ func (l *Lease) refuseWork() {
 	l.background.closed = true
 }
 
-// stopWork is refuseWork, and also cancels the work that is running and waits for it.
-func (l *Lease) stopWork() {
+// cancelWork is refuseWork, and also cancels the work that is running.
+func (l *Lease) cancelWork() {
 	l.refuseWork()
 	if l.background.cancel != nil {
 		l.background.cancel()
 	}
-	l.background.running.Wait()
 }
 
 // BeginUse records a user of the lease: the open session, a call of a lock, or background work. While

@@ -109,7 +109,7 @@ func (l *Lease) Orphan() {
 //
 // If ctx or Config.Ctx is done already, no revocation will delete the keys. So the calls and the background work
 // get the grace period to do that, in case the program is about to exit. They go on afterwards, unless the lease
-// may be handed on: a late deletion could then hit a ticket with which another client has continued.
+// may be handed on: a retry could then hit a ticket with which another client has continued.
 func (l *Lease) Close(ctx context.Context, grace time.Duration) error {
 	defer l.trace.Wait() // no hook is called after Close
 	revokes, again := ctx.Err() == nil && l.parent.Err() == nil, l.Closed()
@@ -123,7 +123,8 @@ func (l *Lease) Close(ctx context.Context, grace time.Duration) error {
 		l.awaitUnused(grace)
 	}
 	if revokes || l.MayBeHandedOn() {
-		l.stopWork()
+		l.cancelWork()
+		l.background.running.Wait()
 	}
 	l.keptWatch.Close()
 	// Revoking is worth trying until the lease expires, and for a second at least: the server may keep it

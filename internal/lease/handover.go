@@ -3,8 +3,12 @@ package lease
 import "context"
 
 // Disclose records that somebody else may know the lease: the program has asked for its ID, has provided
-// it, or has orphaned the session so that the lease lives on.
-func (l *Lease) Disclose() { l.disclosed.Store(true) }
+// it, or has orphaned the session so that the lease lives on. That ends the work that Close has let go on.
+func (l *Lease) Disclose() {
+	if !l.disclosed.Swap(true) && l.Closed() {
+		l.cancelWork()
+	}
+}
 
 // MayBeHandedOn reports whether another client may have taken the lease over. While the session is open, the
 // lease is its own.

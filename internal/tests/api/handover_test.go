@@ -181,6 +181,22 @@ func TestHandOver_CloseEndsAReleaseThatIsLate(t *testing.T) {
 	})
 }
 
+func TestHandOver_AskingForTheLeaseAfterCloseEndsAReleaseThatIsLate(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		require.NoError(t, l.mutex.Lock(t.Context()))
+		outage := l.faults.HoldAll(fault.Txn)
+		require.Equal(t, context.Canceled, l.mutex.Unlock(cancelled()))
+		require.Equal(t, context.Canceled, l.session.CloseContext(cancelled()))
+		p := predecessor{lockTest: l, lease: l.session.Lease()}
+		h := lockOf(p.successor(t), p.name)
+		require.NoError(t, h.take(t.Context()))
+		etcdtest.Settle()
+		outage.Open()
+		p.requireKeeps(t, h)
+	})
+}
+
 func TestHandOver_CloseLeavesTheTicketOfAWaiterToTheSuccessor(t *testing.T) {
 	eachHandOver(t, func(t *testing.T, p predecessor) {
 		rival := p.held(t)
