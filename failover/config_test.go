@@ -18,59 +18,6 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// withPassword enables authentication, and returns the configuration of a user who may use "key" and "lock",
-// but not the key of the probes.
-func withPassword(t *testing.T, c *cluster) func(*clientv3.Config) {
-	ctx, admin := t.Context(), c.direct
-	for _, name := range []string{"root", "user"} {
-		_, err := admin.UserAdd(ctx, name, "secret")
-		require.NoError(t, err)
-		_, err = admin.RoleAdd(ctx, name)
-		require.NoError(t, err)
-		_, err = admin.UserGrantRole(ctx, name, name)
-		require.NoError(t, err)
-	}
-	_, err := admin.RoleGrantPermission(ctx, "user", "key", "m", clientv3.PermissionType(clientv3.PermReadWrite))
-	require.NoError(t, err)
-	_, err = admin.AuthEnable(ctx)
-	require.NoError(t, err)
-	return func(config *clientv3.Config) { config.Username, config.Password = "user", "secret" }
-}
-
-func TestPassword_ProbesNeedNoPermissionAndNoLogin(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T, c *cluster) {
-		client := c.client(withPassword(t, c))
-		c.inUse(client).set(frozen)
-		within(t, moveTime, get(client))
-		require.Zero(t, c.count("Authenticate"))
-		require.Empty(t, c.warnings.All())
-	})
-}
-
-func TestPassword_ExpiredToken(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T, c *cluster) {
-		client := c.client(withPassword(t, c))
-		bad := c.inUse(client)
-		time.Sleep(6 * time.Minute)
-		bad.set(frozen)
-		within(t, moveTime, get(client))
-		require.Equal(t, 1, c.count("Authenticate"))
-	})
-}
-
-func TestPassword_LoginMoves(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T, c *cluster) {
-		client := c.client(withPassword(t, c))
-		bad := c.inUse(client)
-		bad.set(frozen)
-		within(t, moveTime, func(ctx context.Context) error {
-			<-client.Watch(ctx, "key", clientv3.WithCreatedNotify()) // a new stream logs in first
-			return ctx.Err()
-		})
-		require.Equal(t, 1, bad.count("Authenticate"))
-	})
-}
-
 func TestTLS(t *testing.T) {
 	public, key, err := ed25519.GenerateKey(nil)
 	require.NoError(t, err)

@@ -6,6 +6,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/keepalive"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
@@ -49,6 +51,35 @@ func TestEndpoints_OneThatIsRemovedFinishesItsWrites(t *testing.T) {
 		within(t, moveTime, get(client))
 		require.Zero(t, old.count("probe"))
 	})
+}
+
+func TestEndpoints_WaitsAndRenewalsFollow(t *testing.T) {
+	for name, opts := range map[string][]grpc.ServerOption{
+		"SetEndpoints": nil,
+		"GOAWAY":       {grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionAge: 6 * time.Second})},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, c *cluster) {
+				held, err := newLocks(t, c.direct).Acquire(t.Context(), "lock")
+				require.NoError(t, err)
+				client := c.client(knowing(c.members[0]))
+				locks := newLocks(t, client)
+				waiter := etcdtest.Go(func() error { return lock(locks)(t.Context()) })
+				time.Sleep(renewal + time.Second)
+				c.forget()
+				if opts == nil {
+					client.SetEndpoints(endpoints(c.members[1:]...)...)
+				}
+				time.Sleep(4 * time.Second)
+				within(t, moveTime, get(client))
+				time.Sleep(renewal)
+				require.NotZero(t, c.count("Watch"))
+				require.NotZero(t, c.count("LeaseKeepAlive"))
+				require.NoError(t, held.Release(t.Context()))
+				require.NoError(t, waiter.Wait(t))
+			}, opts...)
+		})
+	}
 }
 
 func TestEndpoints_RollingRestart(t *testing.T) {

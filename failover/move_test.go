@@ -74,23 +74,6 @@ func TestMove_ReadsInFlightSucceedWithoutAWarning(t *testing.T) {
 	})
 }
 
-func TestMove_WatchMissesNothing(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T, c *cluster) {
-		client := c.client()
-		events := client.Watch(t.Context(), "key")
-		c.inUse(client).set(frozen)
-		within(t, moveTime, put(c.direct))
-		within(t, moveTime, get(client))
-		time.Sleep(moveTime)
-		select {
-		case resp := <-events:
-			require.Len(t, resp.Events, 1)
-		default:
-			t.Fatal("the watch has not moved")
-		}
-	})
-}
-
 func TestMove_NewWatchRevealsABadMember(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
 		client := c.client()

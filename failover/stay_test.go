@@ -1,11 +1,13 @@
 package failover_test
 
 import (
+	"context"
 	"math/rand/v2"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
@@ -56,13 +58,47 @@ func TestStay_SlowClusterGetsNoRequestTwice(t *testing.T) {
 func TestStay_SlowWritesEverywhereTryEachMemberOnce(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
 		client := c.client()
-		client.Watch(t.Context(), "other")
-		c.inUse(client)
-		c.setAll(only(slow(10*time.Second), "Put", "Range"))
-		require.Zero(t, load(t, 30, time.Second, time.Minute, get(client)))
-		require.Equal(t, 30, c.count("Range"))
-		require.Equal(t, 2, c.count("Watch"), "each move opens the stream again")
+		first := c.inUse(client)
+		c.setAll(only(slow(10*time.Second), "Put"))
+		require.Zero(t, load(t, 30, time.Second, time.Minute, put(client)))
+		require.Equal(t, 30, c.count("Put"))
+		require.LessOrEqual(t, first.count("Put"), 2)
+		for _, m := range c.members {
+			require.NotZero(t, m.count("Put"))
+		}
 	})
+}
+
+func TestStay_RequestThatIsSlowByNature(t *testing.T) {
+	do := func(op clientv3.Op) func(context.Context, *clientv3.Client) error {
+		return func(ctx context.Context, client *clientv3.Client) error {
+			_, err := client.Do(ctx, op)
+			return err
+		}
+	}
+	readAll, deleteAll := clientv3.OpGet("k", clientv3.WithPrefix()), clientv3.OpDelete("k", clientv3.WithPrefix())
+	for kind, request := range map[string]func(context.Context, *clientv3.Client) error{
+		"Range":         do(readAll),
+		"read-only Txn": do(clientv3.OpTxn(nil, []clientv3.Op{readAll}, nil)),
+		"DeleteRange":   do(deleteAll),
+		"Txn":           do(clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpTxn(nil, nil, []clientv3.Op{deleteAll})}, nil)),
+		"Compact": func(ctx context.Context, client *clientv3.Client) error {
+			_, err := client.Compact(ctx, 1)
+			return err
+		},
+	} {
+		t.Run(kind, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, c *cluster) {
+				client := c.client()
+				m, send := c.inUse(client), func(ctx context.Context) error { return request(ctx, client) }
+				c.setAll(only(slow(3*time.Second), kind))
+				require.Equal(t, 1, load(t, 1, 0, 2*time.Second, send), "its deadline is too short")
+				within(t, 4*time.Second, send)
+				require.Equal(t, 2, m.count(kind))
+				require.Same(t, m, c.inUse(client))
+			})
+		})
+	}
 }
 
 func TestStay_ProbesDuringAnOutageAreFewAndEndWithIt(t *testing.T) {

@@ -2,8 +2,8 @@ package contexts
 
 import "context"
 
-// Repeatable marks the context of a request that its sender sends again after a lost connection. A
-// balancer may break such a request off to move it to another member.
+// Repeatable marks the context of a request or a stream that its sender starts over after a lost connection.
+// A balancer may break it off to move it to another member.
 //
 // Only the request may get the context. Anything else that is sent with it would be broken off too.
 // It is a type so that it can be part of another value, which saves each request an allocation.

@@ -62,10 +62,13 @@ func (p picker) Build(info base.PickerBuildInfo) balancer.Picker {
 
 func (p picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 	st, detach := p.selector.route(callOf(info.Ctx))
+	if info.FullMethodName == "/etcdserverpb.Auth/Authenticate" {
+		p.selector.logsIn.Store(true)
+	}
 	if !timed(info.FullMethodName) {
 		return balancer.PickResult{SubConn: st.conn, Done: func(balancer.DoneInfo) { detach() }}, nil
 	}
-	response := st.expect()
+	response := st.expect(!isLengthy(info.Ctx))
 	return balancer.PickResult{SubConn: st.conn, Done: func(done balancer.DoneInfo) {
 		detach()
 		if done.Err == nil && !done.BytesSent { // the connection was lost, and gRPC picks again

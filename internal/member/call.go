@@ -18,10 +18,19 @@ type call struct {
 	cancel   context.CancelCauseFunc
 	isStream bool
 
-	// The picker sets these.
-	stay     atomic.Pointer[stay]
-	inFlight atomic.Pointer[inFlight]
+	route        atomic.Pointer[route] // set by the picker
+	unsupervised atomic.Bool           // see [selector.dropWatches]
 }
+
+// A route says where a call was sent.
+type route struct {
+	selector *selector
+	stay     *stay
+	detach   func() bool // keeps the call from being broken off with its group, unless that has begun
+}
+
+// left reports whether the client has moved since.
+func (r *route) left() bool { return r.stay != r.selector.current.Load() }
 
 type callKey struct{}
 
@@ -49,9 +58,9 @@ func (s *selector) route(c *call) (st *stay, detach func() bool) {
 	}
 	brokenOff := group.join() // first, or a call could go to the old member and miss the move
 	st = s.current.Load()
-	c.stay.Store(st)
-	c.inFlight.Store(&s.inFlight)
-	return st, context.AfterFunc(brokenOff, func() { c.cancel(errBrokenOff) })
+	detach = context.AfterFunc(brokenOff, func() { c.cancel(errBrokenOff) })
+	c.route.Store(&route{s, st, detach})
+	return st, detach
 }
 
 // explain returns errBrokenOff in place of the error of a call that was broken off.

@@ -5,19 +5,20 @@
 // safe to send again. So no request of the program serves as a probe, and a cluster that is slow as a
 // whole gets no request twice.
 //
-// stay.go, selector.go, compare.go and inflight.go decide, and need no connection. balancer.go and probe.go
-// connect them to gRPC. request.go and stream.go have the interceptors, and call.go links those to the
-// balancer.
+// stay.go, selector.go, compare.go, inflight.go and watches.go decide, and need no connection. balancer.go and
+// probe.go connect them to gRPC. request.go, login.go and stream.go have the interceptors, and call.go links
+// those to the balancer. token.go keeps a stream usable that has stayed behind.
 package member
 
 import "google.golang.org/grpc"
 
 // DialOptions installs the balancer and the interceptors.
 func DialOptions() []grpc.DialOption {
+	shared := &logins{latest: map[loginKey]*login{}}
 	return []grpc.DialOption{
 		grpc.WithDisableServiceConfig(), // that of etcd's resolver, which asks for round_robin
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"` + balancerName + `": {}}]}`),
-		grpc.WithChainUnaryInterceptor(interceptRequest),
+		grpc.WithChainUnaryInterceptor(shared.intercept, interceptRequest),
 		grpc.WithChainStreamInterceptor(interceptStream),
 	}
 }

@@ -16,10 +16,12 @@ import (
 // probeTimeout ends a probe that got lost, for instance behind a proxy.
 const probeTimeout = 5 * time.Second
 
-// sendProbe reports whether a member answers a linearizable read, which takes a leader with a quorum. It reads
-// the same key as etcd's own health check.
+// probeKey is the key that etcd's own health check reads.
+const probeKey = "health"
+
+// sendProbe reports whether a member answers a linearizable read, which takes a leader with a quorum.
 func (s *selector) sendProbe(ctx context.Context, conn balancer.SubConn) bool {
-	read := &pb.RangeRequest{Key: []byte("health"), CountOnly: true}
+	read := &pb.RangeRequest{Key: []byte(probeKey), CountOnly: true}
 	return isAnswer(s.invoke(ctx, conn, "/etcdserverpb.KV/Range", read, new(pb.RangeResponse)))
 }
 

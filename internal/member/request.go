@@ -20,12 +20,15 @@ type response interface{ GetHeader() *pb.ResponseHeader }
 func interceptRequest(
 	ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 ) error {
+	if lengthy(ctx, req) {
+		ctx = context.WithValue(ctx, lengthyKey{}, true)
+	}
 	sendBreakable := func() error {
 		c := newCall(ctx, false)
 		defer c.cancel(nil)
 		err := invoke(c.ctx, method, req, resp, cc, opts...)
-		if r, ok := resp.(response); ok && err == nil && c.inFlight.Load() != nil {
-			c.inFlight.Load().observe(r.GetHeader())
+		if r, ok := resp.(response); ok && err == nil && c.route.Load() != nil {
+			c.route.Load().selector.inFlight.observe(r.GetHeader())
 		}
 		return c.explain(err)
 	}

@@ -42,17 +42,21 @@ type selector struct {
 	current  atomic.Pointer[stay] // nil before the first connection
 	inFlight inFlight
 	running  sync.WaitGroup
+	logsIn   atomic.Bool // the client has a password
 
-	mu      sync.Mutex // guards the fields below, and changes of current
-	members []member
-	stop    context.CancelFunc // ends supervise; may be nil
+	mu           sync.Mutex // guards the fields below, and changes of current
+	members      []member
+	stop         context.CancelFunc // ends supervise; may be nil
+	watches      map[balancer.SubConn]*settled
+	watchesMoved time.Time // when settled ones were last broken off
 }
 
 // setConnected tells the selector to which members the client has a connection.
 func (s *selector) setConnected(conns []balancer.SubConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	members := make([]member, len(conns))
+	// If the only connection was replaced after a GOAWAY, the member is the same, but streams are on the old one.
+	members, wasDisconnected := make([]member, len(conns)), len(s.members) == 0
 	for i, conn := range conns {
 		members[i].conn = conn
 		if known := s.index(conn); known >= 0 {
@@ -60,12 +64,16 @@ func (s *selector) setConnected(conns []balancer.SubConn) {
 		}
 	}
 	s.members = members
+	for conn := range s.watches {
+		if s.index(conn) < 0 {
+			s.dropWatches(conn)
+		}
+	}
 	if len(members) == 0 {
 		s.inFlight.term.Store(0) // the servers may come back from a backup, and count from the beginning
-	}
-	if st := s.current.Load(); len(members) > 0 && (st == nil || s.index(st.conn) < 0) {
-		// What is in flight has either failed, or may finish because the connection is closed gracefully.
-		s.current.Store(newStay(anyOf(members).conn))
+	} else if st := s.current.Load(); st == nil || s.index(st.conn) < 0 || wasDisconnected {
+		// Requests in flight have either failed, or may finish because the connection is closed gracefully.
+		s.use(anyOf(members).conn)
 	}
 	s.restart()
 }
@@ -155,20 +163,28 @@ func (s *selector) tryAnother(ctx context.Context, others []member, timeout time
 }
 
 // move makes the client use another member. It reports false if ctx has ended, because the members have
-// changed since they were compared. Streams always move, since nothing would notice a fault of the member
-// on which they were left.
+// changed since they were compared.
 func (s *selector) move(ctx context.Context, to member, withRequests bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if ctx.Err() != nil {
 		return false
 	}
-	old := s.current.Swap(newStay(to.conn))
-	s.members[s.index(old.conn)].left = time.Now()
-	s.inFlight.streams.breakOff()
+	old := s.current.Load().conn
+	s.use(to.conn)
+	s.members[s.index(old)].left = time.Now()
+	s.leaveWatches(old)
 	if withRequests {
 		s.inFlight.requests.breakOff()
 	}
 	s.restart()
 	return true
+}
+
+// use begins a stay. All streams that are not settled follow, since nothing would notice a fault of the member
+// on which they were left. The caller holds s.mu.
+func (s *selector) use(conn balancer.SubConn) {
+	s.current.Store(newStay(conn))
+	s.watches[conn].endChecks()
+	s.inFlight.streams.breakOff()
 }

@@ -44,7 +44,7 @@ func TestSelector_WhichResultsMakeItLeaveAMemberThatAnswersProbes(t *testing.T) 
 				s := using(t, &timedConn{latency: ms}, &timedConn{latency: ms})
 				st := s.current.Load()
 				requests, streams := s.inFlight.requests.join(), s.inFlight.streams.join()
-				response := st.expect()
+				response := st.expect(true)
 				time.Sleep(test.after)
 				response.end(test.err)
 				time.Sleep(time.Second)
@@ -70,7 +70,7 @@ func TestSelector_BeginsAgainWhenAMemberConnects(t *testing.T) {
 	})
 }
 
-func TestSelector_LostConnectionBreaksNothingOffAndAvoidsAFormerMember(t *testing.T) {
+func TestSelector_LostConnectionBreaksOnlyStreamsOffAndAvoidsAFormerMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for range 20 {
 			frozen, quick, slow := &timedConn{latency: never}, &timedConn{latency: ms}, &timedConn{latency: 50 * ms}
@@ -83,7 +83,7 @@ func TestSelector_LostConnectionBreaksNothingOffAndAvoidsAFormerMember(t *testin
 			s.setConnected([]balancer.SubConn{frozen, slow})
 			require.Same(t, slow, s.current.Load().conn)
 			require.NoError(t, requests.Err())
-			require.NoError(t, streams.Err())
+			require.Error(t, streams.Err())
 		}
 	})
 }

@@ -67,20 +67,18 @@ type pending struct {
 	overdue, stalled *time.Timer // stalled may be nil
 }
 
-// expect times the response to a request that is being sent.
-func (st *stay) expect() *pending {
-	p := st.expectSometime()
-	p.stalled = time.AfterFunc(st.stalledAfter(), func() {
-		if time.Since(p.sent) > st.stalledAfter()/2 { // or else all responses have become slow meanwhile
-			st.failed(retry.ErrNoAnswer, p.sent)
-		}
-	})
+// expect times the response to a request that is being sent. Unless a healthy member would respond promptly,
+// it may be overdue, but lateness is no failure.
+func (st *stay) expect(promptly bool) *pending {
+	p := &pending{stay: st, sent: time.Now(), overdue: time.AfterFunc(st.overdueAfter(), st.suspect)}
+	if promptly {
+		p.stalled = time.AfterFunc(st.stalledAfter(), func() {
+			if time.Since(p.sent) > st.stalledAfter()/2 { // or else all responses have become slow meanwhile
+				st.failed(retry.ErrNoAnswer, p.sent)
+			}
+		})
+	}
 	return p
-}
-
-// expectSometime is expect for a response that may be overdue, but never counts as failed.
-func (st *stay) expectSometime() *pending {
-	return &pending{stay: st, sent: time.Now(), overdue: time.AfterFunc(st.overdueAfter(), st.suspect)}
 }
 
 // remind suspects the member again if the response is overdue.
@@ -104,7 +102,8 @@ func (p *pending) end(err error) {
 	switch {
 	case err == nil:
 		st.usual.Store((7*st.usual.Load() + int64(time.Since(p.sent))) / 8)
-	case status.Code(err) == codes.DeadlineExceeded && !overdue: // the caller may have left it no time
+	case status.Code(err) == codes.DeadlineExceeded && (!overdue || p.stalled == nil), // the caller may have left it too little time
+		p.stalled == nil && overdue && memberAtFault(err): // and so may the server
 		st.suspect()
 	case memberAtFault(err):
 		st.failed(err, p.sent)

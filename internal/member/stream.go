@@ -8,11 +8,18 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+
+	"example.com/etcd/concurrency/internal/contexts"
 )
+
+const watchMethod = "/etcdserverpb.Watch/Watch"
+
+// abandonAfter is how long a new watch may go without a response on a stream whose member can't be probed.
+const abandonAfter = 5 * time.Second
 
 // resumable reports whether the method is a stream that its users open again after a lost connection.
 func resumable(method string) bool {
-	return method == "/etcdserverpb.Watch/Watch" || method == "/etcdserverpb.Lease/LeaseKeepAlive"
+	return method == watchMethod || method == "/etcdserverpb.Lease/LeaseKeepAlive"
 }
 
 // interceptStream makes watches and renewals move with the client.
@@ -28,18 +35,25 @@ func interceptStream(
 		c.cancel(nil)
 		return nil, c.explain(err)
 	}
-	return &stream{ClientStream: opened, call: c}, nil
+	// The library's own streams start over in the present.
+	s := &stream{ClientStream: opened, call: c, settles: method == watchMethod && !contexts.IsRepeatable(ctx)}
+	if r := c.route.Load(); s.settles && r != nil && r.selector.logsIn.Load() {
+		s.ClientStream = keepToken(opened, c)
+	}
+	return s, nil
 }
 
 // A stream times the responses to its messages. Renewals are all that an idle holder or waiter sends, so
 // they have to reveal a bad member.
 type stream struct {
 	grpc.ClientStream
-	call *call
+	call    *call
+	settles bool // with its first response, see watches.go
 
-	mu       sync.Mutex // guards the fields below
-	answered bool       // there has been a response
-	pending  *pending   // for the first message since the last response
+	mu       sync.Mutex  // guards the fields below
+	answered bool        // there has been a response
+	pending  *pending    // for the first message since the last response
+	abandon  *time.Timer // likewise, if the call is unsupervised
 }
 
 func (s *stream) SendMsg(m any) error {
@@ -63,33 +77,45 @@ func (s *stream) RecvMsg(m any) error {
 }
 
 func (s *stream) expect() {
-	st := s.call.stay.Load()
+	r := s.call.route.Load()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case st == nil: // an interceptor serves the stream, or the program has replaced the balancer
+	case r == nil: // an interceptor serves the stream, or the program has replaced the balancer
+	case s.call.unsupervised.Load() && s.abandon == nil:
+		s.abandon = time.AfterFunc(abandonAfter, func() { s.call.cancel(errBrokenOff) })
 	case s.pending != nil:
 		s.pending.remind()
-	case s.answered: // etcd's gRPC proxy holds back all responses for a lease but the first
-		s.pending = st.expectSometime()
 	default:
-		s.pending = st.expect()
+		st := r.selector.current.Load() // the client may have come back to the stream's member
+		if st.conn != r.stay.conn {
+			st = r.stay
+		}
+		s.pending = st.expect(!s.answered) // etcd's gRPC proxy holds back all responses for a lease but the first
 	}
 }
 
 func (s *stream) received(err error) {
-	st := s.call.stay.Load()
+	r := s.call.route.Load()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.pending != nil {
 		s.pending.stop()
 	}
-	switch {
-	case st == nil || err == nil || !memberAtFault(err):
-	case s.answered: // a gateway may end streams after a while
-		st.suspect()
-	default:
-		st.failed(err, time.Now())
+	if s.abandon != nil {
+		s.abandon.Stop()
 	}
-	s.pending, s.answered = nil, true
+	switch {
+	case r == nil:
+	case err == nil:
+		if s.settles && !s.answered {
+			r.selector.settle(s.call, r)
+		}
+	case !memberAtFault(err):
+	case s.answered: // a gateway may end streams after a while
+		r.stay.suspect()
+	default:
+		r.stay.failed(err, time.Now())
+	}
+	s.pending, s.abandon, s.answered = nil, nil, true
 }

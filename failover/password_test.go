@@ -1,0 +1,147 @@
+package failover_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
+)
+
+// withPassword enables authentication, and returns the configuration of a user who may use "key" and "lock",
+// but not the key of the probes.
+func withPassword(t *testing.T, c *cluster) func(*clientv3.Config) {
+	ctx, admin := t.Context(), c.direct
+	for _, name := range []string{"root", "user"} {
+		_, err := admin.UserAdd(ctx, name, "secret")
+		require.NoError(t, err)
+		_, err = admin.RoleAdd(ctx, name)
+		require.NoError(t, err)
+		_, err = admin.UserGrantRole(ctx, name, name)
+		require.NoError(t, err)
+	}
+	_, err := admin.RoleGrantPermission(ctx, "user", "key", "m", clientv3.PermissionType(clientv3.PermReadWrite))
+	require.NoError(t, err)
+	_, err = admin.AuthEnable(ctx)
+	require.NoError(t, err)
+	return func(config *clientv3.Config) { config.Username, config.Password = "user", "secret" }
+}
+
+func asRoot(config *clientv3.Config) { config.Username = "root" }
+
+func TestPassword_ProbesNeedNoPermissionAndNoLogin(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client(withPassword(t, c))
+		c.inUse(client).set(frozen)
+		within(t, moveTime, get(client))
+		require.Zero(t, c.count("Authenticate"))
+		require.Empty(t, c.warnings.All())
+	})
+}
+
+func TestPassword_ExpiredToken(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client(withPassword(t, c))
+		bad := c.inUse(client)
+		time.Sleep(6 * time.Minute)
+		bad.set(frozen)
+		within(t, moveTime, get(client))
+		require.Equal(t, 1, c.count("Authenticate"))
+	})
+}
+
+func TestPassword_LoginMoves(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client(withPassword(t, c))
+		bad := c.inUse(client)
+		bad.set(frozen)
+		within(t, moveTime, func(ctx context.Context) error {
+			<-client.Watch(ctx, "key", clientv3.WithCreatedNotify()) // a new stream logs in first
+			return ctx.Err()
+		})
+		require.Equal(t, 1, bad.count("Authenticate"))
+	})
+}
+
+func TestPassword_RequestsOfTheProgramShareALogin(t *testing.T) {
+	for name, calls := range map[string]struct {
+		timeout time.Duration
+		mayFail int
+	}{"Patient": {time.Second, 0}, "ShorterThanALogin": {50 * time.Millisecond, 40}} {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, c *cluster) {
+				client := c.client(withPassword(t, c))
+				c.inUse(client)
+				time.Sleep(6 * time.Minute)
+				c.setAll(only(slow(200*time.Millisecond), "Authenticate"))
+				require.LessOrEqual(t, load(t, 200, 5*time.Millisecond, calls.timeout, get(client)), calls.mayFail)
+				require.LessOrEqual(t, c.count("Authenticate"), 2)
+			})
+		})
+	}
+}
+
+func TestPassword_LoginThatIsStuckHoldsUpFewRequests(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client(withPassword(t, c), knowing(c.members[0]))
+		c.inUse(client)
+		time.Sleep(6 * time.Minute)
+		var logins atomic.Int64
+		c.setAll(only(func(string) (time.Duration, error) {
+			if logins.Add(1) == 1 {
+				return forever, nil
+			}
+			return 0, nil
+		}, "Authenticate"))
+		require.LessOrEqual(t, load(t, 50, 100*time.Millisecond, 2*time.Second, get(client)), 5)
+	})
+}
+
+func TestPassword_LoginsWithOtherCredentialsAreNotShared(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client(withPassword(t, c))
+		c.setAll(only(slow(20*time.Millisecond), "Authenticate"))
+		right := etcdtest.Go(func() error {
+			_, err := client.Authenticate(t.Context(), "user", "secret")
+			return err
+		})
+		time.Sleep(time.Millisecond)
+		_, err := client.Authenticate(t.Context(), "user", "guess")
+		require.ErrorIs(t, err, rpctypes.ErrAuthFailed)
+		require.NoError(t, right.Wait(t))
+	})
+}
+
+// The client sends requests to all members in turn, so the logins for new streams may meet the frozen one.
+func TestPassword_SessionWithoutTheOptionsOutlastsLoginsThatAreStuck(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		config := clientv3.Config{Endpoints: endpoints(c.members...), Logger: c.logger, DialOptions: []grpc.DialOption{grpc.WithContextDialer(c.dial)}}
+		withPassword(t, c)(&config)
+		client, err := clientv3.New(config)
+		require.NoError(t, err)
+		defer client.Close()
+		session, err := concurrency.NewSession(client, concurrency.WithTTL(10))
+		require.NoError(t, err)
+		time.Sleep(renewal + time.Second)
+
+		var logins atomic.Int64
+		for _, m := range c.members {
+			renews := m.count("LeaseKeepAlive") > 0
+			m.set(func(kind string) (time.Duration, error) {
+				if kind == "LeaseKeepAlive" && renews || kind == "Authenticate" && logins.Add(1) <= 2 {
+					return forever, nil
+				}
+				return 0, nil
+			})
+		}
+		time.Sleep(time.Minute)
+		require.NoError(t, session.Ctx().Err())
+	})
+}
