@@ -17,6 +17,8 @@ const (
 	members = 3
 	victim  = 0 // the member that fails, or that restarts first
 	user    = "root"
+	// tokenTTL stands for etcd's 300 s in events with pauses. It is longer than the interval of renewals.
+	tokenTTL = 4
 )
 
 // A cluster is etcd with all that lies between it and its clients.
@@ -30,7 +32,11 @@ type cluster struct {
 
 // startCluster starts the cluster for an event. Until it is healed, only the victim responds at its proxy.
 func startCluster(ctx context.Context, e event) (*cluster, error) {
-	etcd, err := etcdtest.Start(etcdtest.Members(members), etcdtest.PeerProxies(), etcdtest.Config(useDefaults))
+	etcd, err := etcdtest.Start(etcdtest.Members(members), etcdtest.PeerProxies(), etcdtest.Config(func(_ int, c *embed.Config) {
+		if useDefaults(c); e.harmless {
+			c.AuthTokenTTL = tokenTTL
+		}
+	}))
 	if err != nil {
 		return nil, err
 	}
@@ -43,7 +49,7 @@ func startCluster(ctx context.Context, e event) (*cluster, error) {
 }
 
 // useDefaults restores the settings that etcdtest lowers to make tests fast.
-func useDefaults(_ int, c *embed.Config) {
+func useDefaults(c *embed.Config) {
 	defaults := embed.NewConfig()
 	c.TickMs, c.ElectionMs, c.BcryptCost = defaults.TickMs, defaults.ElectionMs, defaults.BcryptCost
 }

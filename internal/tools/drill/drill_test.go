@@ -33,10 +33,11 @@ func TestTable(t *testing.T) {
 	r.add(call{took: 3 * time.Second, err: errors.New("unavailable")})
 	r.add(call{took: 2 * time.Second, err: errors.New("unavailable")})
 	r.add(call{acquired: true, lost: true, err: errGuard})
+	r.failedRead(time.Now(), context.DeadlineExceeded)
 	r.lostIdleLock(context.Canceled)
 	r.lostLeadership(context.Canceled)
 
 	var out strings.Builder
 	printTable(&out, []row{{event: event{title: "A storm"}, subject: subject{title: "a key"}, result: r.snapshot()}})
-	require.Contains(t, out.String(), "| A storm | a key | 100 | 2 | 1 | 2.0 s | 2 | 1 |\n")
+	require.Contains(t, out.String(), "| A storm | a key | 100 | 2 | 1 | 1 | 2.0 s | 2 | 1 |\n")
 }

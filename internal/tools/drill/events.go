@@ -15,6 +15,7 @@ type event struct {
 	hitsLeader bool // the victim leads the cluster
 	gateway    bool // clients know only the address of the gateway
 	password   bool
+	harmless   bool // all members stay healthy, so it shows what the failover options cost
 	apart      bool // each subject gets a cluster of its own
 
 	// cause begins the event, and takes at most about its length. A fault that it leaves stays until
@@ -33,6 +34,11 @@ var events = []event{
 	{name: "gateway", title: "A gateway responds with 502 and 404 for 1 s", cause: restartGateway, gateway: true},
 	{name: "password-frozen", title: "With a password, a follower freezes", cause: freeze, password: true},
 	{name: "password-restart", title: "With a password, all members restart in turn", cause: restartMembers, password: true, apart: true},
+	{name: "pauses", title: "Members pause for 0.2 s now and then", cause: pauseMembers, harmless: true},
+	{
+		name: "password-pauses", title: "The same with a password, and tokens that expire", cause: pauseMembers,
+		harmless: true, password: true, apart: true,
+	},
 }
 
 // freeze leaves the victim's connections to clients and peers open, and lets nothing through.
@@ -80,6 +86,32 @@ func restartMembers(ctx context.Context, c *cluster, length time.Duration) error
 			return err
 		}
 		c.proxies[m].Heal()
+	}
+	return nil
+}
+
+// pauseMembers holds up the clients of one member after the other for a moment, and compacts the store before
+// each pause.
+func pauseMembers(ctx context.Context, c *cluster, length time.Duration) error {
+	const pause, interval = 200 * time.Millisecond, 2 * time.Second
+	admin, err := c.NewClient()
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	for n, start := 0, time.Now(); time.Duration(n)*interval < length; n++ {
+		retry.Sleep(ctx, time.Until(start.Add(time.Duration(n)*interval)))
+		resp, err := admin.Put(ctx, "compacted", "")
+		if err != nil {
+			return err
+		}
+		if _, err := admin.Compact(ctx, resp.Header.Revision); err != nil {
+			return err
+		}
+		proxy := c.proxies[(victim+n)%members]
+		proxy.Stall()
+		retry.Sleep(ctx, pause)
+		proxy.Heal()
 	}
 	return nil
 }

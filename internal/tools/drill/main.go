@@ -10,12 +10,17 @@
 // healthy cluster show it.
 //
 // A login takes much CPU time, which services would take from each other. So the events with a
-// password have only the first load, and the restart, which voids tokens, is repeated for each subject.
+// password have only the first load, and those that void tokens are repeated for each subject.
 //
 // A service has the settings of docs/guide.md, and three replicas with a client each. Two of them
 // share the calls. A call waits for its lock, makes one write that is guarded by the lock, and
 // releases it. Calls begin on schedule, however long the earlier ones take. The third replica makes no
-// calls. It holds a lock and leads an election, for both of which another replica waits.
+// calls. It holds a lock and leads an election, for both of which another replica waits. Each replica
+// watches a key that never changes, and the two with calls also read that key at random times.
+//
+// Those reads matter without the failover options. A call takes three requests, and etcd's client sends
+// them to the three members in turn. So without other requests, each step of a call goes to the same member
+// each time, until a failure shifts the order; see -reads 0.
 //
 // Upstream's Mutex gets the help that a careful program gives it: the goroutines of a replica take
 // turns at a name before they ask etcd, and a session that has ended is replaced.
@@ -25,7 +30,7 @@
 // begin during the event are counted, and the fault stays for a few seconds more, so that its end
 // does not save the last of them.
 //
-// The default run takes about four minutes. This one takes ten seconds:
+// The default run takes about six minutes. This one takes ten seconds:
 //
 //	go run ./internal/tools/drill -events frozen -loads busy -length 5s
 package main
@@ -51,6 +56,7 @@ type options struct {
 	loads    []load
 	subjects []subject
 	length   time.Duration
+	reads    float64
 	verbose  bool
 }
 
@@ -93,6 +99,7 @@ func parse(args []string) (options, error) {
 	selectionFlag(f, "loads", &o.loads, func(l load) string { return l.name })
 	selectionFlag(f, "subjects", &o.subjects, func(s subject) string { return s.name })
 	f.DurationVar(&o.length, "length", 12*time.Second, "how long each event lasts; no lease expires in much less than the TTL of 10s")
+	f.Float64Var(&o.reads, "reads", 20, "how many reads of its own a service makes a second")
 	f.BoolVar(&o.verbose, "v", false, "log the errors, and when their calls began")
 	if err := f.Parse(args); err != nil {
 		return o, err

@@ -82,12 +82,16 @@ func measureTogether(ctx context.Context, e event, o options) ([]row, error) {
 	var serving sync.WaitGroup
 	for _, s := range services {
 		serving.Go(func() { s.serve(ctx, onset, end) })
+		serving.Go(func() { s.read(ctx, o.reads, onset, end) })
 	}
 	retry.Sleep(ctx, time.Until(onset)-warmUp/10)
 	if err := checkAim(ctx, c, services); err != nil {
 		return nil, err
 	}
 	retry.Sleep(ctx, time.Until(onset))
+	for _, s := range services {
+		s.record.beginEvent()
+	}
 	if err := e.cause(ctx, c, o.length); err != nil {
 		return nil, err
 	}

@@ -29,9 +29,13 @@ type result struct {
 	latencies          []time.Duration // of all calls
 	failedAcquisitions int
 	failedWork         int
+	failedReads        int
 	locksLost          int
 	leadershipsLost    int
 	overlaps           int
+	endedWatches       int
+	logins             int
+	moves              int // meaningful only for clients that use one member at a time
 	failures           []failure
 }
 
@@ -108,6 +112,39 @@ func (r *record) lostLeadership(cause error) {
 	defer r.mu.Unlock()
 	r.result.leadershipsLost++
 	r.fail(time.Now(), "leadership", cause)
+}
+
+func (r *record) failedRead(began time.Time, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.result.failedReads++
+	r.fail(began, "read", err)
+}
+
+func (r *record) endedWatch(err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.result.endedWatches++
+	r.fail(time.Now(), "watch", err)
+}
+
+func (r *record) loggedIn() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.result.logins++
+}
+
+func (r *record) moved() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.result.moves++
+}
+
+// beginEvent forgets the logins and moves so far.
+func (r *record) beginEvent() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.result.logins, r.result.moves = 0, 0
 }
 
 func (r *record) stoppedCampaigning(err error) {

@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -19,14 +20,17 @@ import (
 const legend = `Each event lasts %g s. A call waits up to %g s for a lock, and then has as long for one guarded write, its work.
 p99 is the time within which 99%% of the calls returned, failed ones included. Meanwhile, an idle replica holds
 a lock and leads an election, with a TTL of %d s. The locks lost are its own and those of the calls.
+The service also reads a key %g times a second, with a timeout of %[2]g s.
 `
 
 // printReport writes a table for each load.
 func printReport(out io.Writer, o options, rows []row) {
-	fmt.Fprintf(out, legend, o.length.Seconds(), timeout.Seconds(), ttl)
+	fmt.Fprintf(out, legend, o.length.Seconds(), timeout.Seconds(), ttl, o.reads)
 	for _, l := range o.loads {
 		fmt.Fprintf(out, "\n**%s**\n\n", l.title)
-		printTable(out, slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.load != l }))
+		ofLoad := slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.load != l })
+		printTable(out, ofLoad)
+		printCosts(out, slices.DeleteFunc(ofLoad, func(r row) bool { return !r.event.harmless }))
 	}
 	fmt.Fprintf(out, "\n%s\n", describeOverlaps(rows))
 	fmt.Fprintf(out, "\nMeasured on %s with etcd %s and %s. Servers and services shared one machine: %s.\n",
@@ -34,16 +38,36 @@ func printReport(out io.Writer, o options, rows []row) {
 }
 
 func printTable(out io.Writer, rows []row) {
-	fmt.Fprintln(out, "| event | service uses | calls | failed acquisitions | failed work | p99 | locks lost | leaderships lost |")
-	fmt.Fprintln(out, "|---|---|--:|--:|--:|--:|--:|--:|")
+	fmt.Fprintln(out, "| event | service uses | calls | failed acquisitions | failed work | failed reads | p99 | locks lost | leaderships lost |")
+	fmt.Fprintln(out, "|---|---|--:|--:|--:|--:|--:|--:|--:|")
 	for i, r := range rows {
-		title := r.event.title
-		if i > 0 && rows[i-1].event.name == r.event.name {
-			title = ""
-		}
-		fmt.Fprintf(out, "| %s | %s | %d | %d | %d | %s | %d | %d |\n", title, r.subject.title,
-			len(r.latencies), r.failedAcquisitions, r.failedWork, formatLatency(r.p99()), r.locksLost, r.leadershipsLost)
+		fmt.Fprintf(out, "| %s | %s | %d | %d | %d | %d | %s | %d | %d |\n", eventTitle(rows, i), r.subject.title,
+			len(r.latencies), r.failedAcquisitions, r.failedWork, r.failedReads, formatLatency(r.p99()), r.locksLost, r.leadershipsLost)
 	}
+}
+
+// printCosts writes what the three clients of a service have done beside their calls.
+func printCosts(out io.Writer, rows []row) {
+	if len(rows) == 0 {
+		return
+	}
+	fmt.Fprintln(out, "\n| event | service uses | ended watches | logins | moves |")
+	fmt.Fprintln(out, "|---|---|--:|--:|--:|")
+	for i, r := range rows {
+		moves := ""
+		if r.subject.failover {
+			moves = strconv.Itoa(r.moves)
+		}
+		fmt.Fprintf(out, "| %s | %s | %d | %d | %s |\n", eventTitle(rows, i), r.subject.title, r.endedWatches, r.logins, moves)
+	}
+}
+
+// eventTitle returns the title for the first row of an event, and "" for the others.
+func eventTitle(rows []row, i int) string {
+	if i > 0 && rows[i-1].event.name == rows[i].event.name {
+		return ""
+	}
+	return rows[i].event.title
 }
 
 func describeOverlaps(rows []row) string {

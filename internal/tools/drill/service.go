@@ -55,15 +55,16 @@ type replica struct {
 // runs until ctx ends.
 func (s *service) start(ctx context.Context, c *cluster) error {
 	for range replicas {
-		var opts []grpc.DialOption
+		opts := []grpc.DialOption{grpc.WithStatsHandler(&meter{record: &s.record})}
 		if s.subject.failover {
-			opts = failover.DialOptions()
+			opts = append(opts, failover.DialOptions()...)
 		}
 		client, err := c.connect(ctx, opts)
 		if err != nil {
 			return err
 		}
 		s.replicas = append(s.replicas, replica{client, s.subject.newLocker(client)})
+		go s.watch(ctx, client)
 	}
 	s.compete(ctx, s.replicas[0])
 	for !s.record.isHeld(s.key("idle")) || !s.record.isHeld(s.key("leader")) {

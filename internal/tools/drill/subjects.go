@@ -25,6 +25,7 @@ type subject struct {
 
 var subjects = []subject{
 	{name: "upstream", title: "upstream's `Mutex`", upstream: true},
+	{name: "upstream-failover", title: "upstream's `Mutex` with `failover`", upstream: true, failover: true},
 	{name: "locks", title: "`Locks`"},
 	{name: "failover", title: "`Locks` with `failover`", failover: true},
 }
