@@ -5,6 +5,9 @@ import (
 	"net/http"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/retry"
 )
 
@@ -94,7 +97,11 @@ func restartMembers(ctx context.Context, c *cluster, length time.Duration) error
 // each pause.
 func pauseMembers(ctx context.Context, c *cluster, length time.Duration) error {
 	const pause, interval = 200 * time.Millisecond, 2 * time.Second
-	admin, err := c.NewClient()
+	config := etcdtest.ClientConfig(c.Endpoints()...)
+	if c.password != "" {
+		config.Username, config.Password = user, c.password
+	}
+	admin, err := clientv3.New(config)
 	if err != nil {
 		return err
 	}
