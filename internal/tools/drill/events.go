@@ -34,7 +34,7 @@ var events = []event{
 	{name: "leader-crash", title: "etcd's leader crashes", cause: crash, hitsLeader: true},
 	{name: "leader-frozen", title: "etcd's leader freezes", cause: freeze, hitsLeader: true},
 	{name: "restart", title: "All members restart in turn", cause: restartMembers},
-	{name: "gateway", title: "A gateway responds with 502 and 404 for 1 s", cause: restartGateway, gateway: true},
+	{name: "gateway", title: "A gateway responds with 502 and 404 for 1 s", cause: restartGateway, gateway: true, apart: true},
 	{name: "password-frozen", title: "With a password, a follower freezes", cause: freeze, password: true},
 	{name: "password-restart", title: "With a password, all members restart in turn", cause: restartMembers, password: true, apart: true},
 	{name: "pauses", title: "Members pause for 0.2 s now and then", cause: pauseMembers, harmless: true},

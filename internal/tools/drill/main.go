@@ -10,7 +10,8 @@
 // healthy cluster show it.
 //
 // A login takes much CPU time, which services would take from each other. So the events with a
-// password have only the first load, and those that void tokens are repeated for each subject.
+// password have only the first load, and those that void tokens are repeated for each subject. So is the
+// event with the gateway, which takes much CPU time too.
 //
 // A service has the settings of docs/guide.md, and three replicas with a client each. Two of them
 // share the calls. A call waits for its lock, makes one write that is guarded by the lock, and
@@ -30,7 +31,7 @@
 // begin during the event are counted, and the fault stays for a few seconds more, so that its end
 // does not save the last of them.
 //
-// The default run takes about six minutes. This one takes ten seconds:
+// The default run takes about seven minutes. This one takes ten seconds:
 //
 //	go run ./internal/tools/drill -events frozen -loads busy -length 5s
 package main

@@ -27,8 +27,11 @@ The service also reads a key %g times a second, with a timeout of %[2]g s.
 func printReport(out io.Writer, o options, rows []row) {
 	fmt.Fprintf(out, legend, o.length.Seconds(), timeout.Seconds(), ttl, o.reads)
 	for _, l := range o.loads {
-		fmt.Fprintf(out, "\n**%s**\n\n", l.title)
 		ofLoad := slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.load != l })
+		if len(ofLoad) == 0 {
+			continue
+		}
+		fmt.Fprintf(out, "\n**%s**\n\n", l.title)
 		printTable(out, ofLoad)
 		printCosts(out, slices.DeleteFunc(ofLoad, func(r row) bool { return !r.event.harmless }))
 	}
