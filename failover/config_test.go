@@ -5,10 +5,15 @@ import (
 	"crypto/ed25519"
 	"crypto/tls"
 	"crypto/x509"
+	"fmt"
 	"math/big"
+	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.opentelemetry.io/contrib/instrumentation/google.golang.org/grpc/otelgrpc"
@@ -16,6 +21,9 @@ import (
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
 func TestTLS(t *testing.T) {
@@ -60,4 +68,26 @@ func TestInterceptorsAndTracesSeeNoProbes(t *testing.T) {
 		require.Equal(t, []error{nil, nil}, results)
 		require.Len(t, spans.Ended(), 3, "the read that moved has one span for each member")
 	})
+}
+
+func TestMutexesShareRequests(t *testing.T) {
+	cluster := etcdtest.New(t)
+	session, err := concurrency.NewSession(dialFirst(t, cluster.Endpoint(0)))
+	require.NoError(t, err)
+	defer session.Close()
+	var names atomic.Int64
+	etcdtest.Eventually(t, func() bool {
+		var calls sync.WaitGroup
+		revs := make([]int64, 64)
+		for i := range revs {
+			calls.Go(func() {
+				m := concurrency.NewMutex(session, fmt.Sprint(names.Add(1)))
+				assert.NoError(t, m.Lock(t.Context()))
+				revs[i] = m.Rev()
+			})
+		}
+		calls.Wait()
+		slices.Sort(revs)
+		return len(slices.Compact(revs)) < len(revs)
+	}, "two locks have the same revision")
 }

@@ -81,7 +81,7 @@ func (f *fixture) intercept(
 }
 
 func (f *fixture) put(prefix string) Call {
-	return Call{Lease: f.lease, Prefix: prefix, Ops: []rawclient.Op{{Kind: rawclient.Swap, Key: prefix, Lease: f.lease.ID()}}}
+	return Call{Lease: f.lease, Prefix: prefix, Ops: []rawclient.Op{{Kind: rawclient.Put, Key: prefix, Lease: f.lease.ID()}}}
 }
 
 // start returns when the call waits.
@@ -151,9 +151,15 @@ func TestBatcher_LoneCall(t *testing.T) {
 func TestBatcher_EachCallGetsItsResponse(t *testing.T) {
 	runBusy(t, func(t *testing.T, f *fixture) {
 		f.succeed(t, "a/", "b/")
-		b, a := f.start(t.Context(), f.put("b/")), f.start(t.Context(), f.put("a/"))
-		require.Equal(t, "a/", string((<-a).Responses[0].GetResponsePut().PrevKv.Key))
-		require.Equal(t, "b/", string((<-b).Responses[0].GetResponsePut().PrevKv.Key))
+		read := func(key string) <-chan Result {
+			return f.start(t.Context(), Call{Lease: f.lease, Prefix: key, Ops: []rawclient.Op{{Kind: rawclient.Read, Key: key}}})
+		}
+		first, second := read("b/"), read("a/")
+		b, a := <-first, <-second
+		require.Equal(t, "a/", string(a.Responses[0].GetResponseRange().Kvs[0].Key))
+		require.Equal(t, "b/", string(b.Responses[0].GetResponseRange().Kvs[0].Key))
+		require.Equal(t, a.Header.Revision, b.Header.Revision)
+		require.NotSame(t, a.Header, b.Header)
 	})
 }
 
@@ -208,7 +214,7 @@ func TestBatcher_FalseGuard(t *testing.T) {
 		rev := (<-f.start(t.Context(), f.put("taken/"))).Header.Revision
 		guarded := func(prefix string, g rawclient.Guard) <-chan Result {
 			c := f.put(prefix)
-			c.Guard = g
+			c.Guards = []rawclient.Guard{{Key: "absent"}, g}
 			return f.start(t.Context(), c)
 		}
 		f.requests = nil
@@ -256,6 +262,21 @@ func TestBatcher_LostLeaseEndsOnlyItsSession(t *testing.T) {
 		require.Equal(t, rpctypes.ErrLeaseNotFound, (<-second).Err)
 		require.NoError(t, f.lease.Err())
 		require.Error(t, lost.Err())
+	})
+}
+
+func TestBatcher_ClosedSessionLeavesAtOnceAndDelaysNobody(t *testing.T) {
+	runBusy(t, func(t *testing.T, f *fixture) {
+		closed, c := f.open(t), f.put("closed/")
+		c.Lease = closed
+		first, second := f.start(t.Context(), c), f.start(t.Context(), f.put("other/"))
+		time.Sleep(2 * delay)
+		require.NoError(t, closed.Close(t.Context(), 0))
+		synctest.Wait()
+		require.Len(t, first, 1)
+		require.Equal(t, Result{Err: lease.ErrSessionExpired, Uncertain: true}, <-first)
+		require.NoError(t, (<-second).Err)
+		require.Len(t, f.requests, 1)
 	})
 }
 

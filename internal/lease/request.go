@@ -58,10 +58,16 @@ func (l *Lease) Verify(ctx context.Context) error {
 	return ErrSessionExpired
 }
 
-// DoAfterLoss is [Do] for a lease that may still exist although its session has given it up. It retries until ctx is
-// done or the client is closed.
-func DoAfterLoss[R any](ctx context.Context, l *Lease, send func(context.Context) (R, error)) (R, error) {
+// DoDespiteLoss is [Do] for a request that matters even if the session has given its lease up: the lease may still
+// exist, or other sessions may share the request. It retries until ctx is done or the client is closed.
+func DoDespiteLoss[R any](ctx context.Context, l *Lease, send func(context.Context) (R, error)) (R, error) {
 	ctx, cancel := retry.UntilClosed(ctx, l.client)
 	defer cancel()
-	return retry.Call(ctx, l.shared.Caller(l.FailoverTimeout(), nil), send)
+	caller := &retry.Caller{Client: l.shared.Conn, FailoverTimeout: l.FailoverTimeout(), OnResponse: l.caller.OnResponse}
+	caller.OnRetry = func(ctx context.Context, err error) {
+		if l.lost.Err() == nil { // no hook is called after Close
+			l.trace.Repeated(ctx, err)
+		}
+	}
+	return retry.Call(ctx, caller, send)
 }

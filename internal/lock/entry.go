@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"example.com/etcd/concurrency/internal/batch"
@@ -38,7 +37,7 @@ type Progress struct {
 // NewEntry returns an entry for the queue of the name. It sends no request.
 func (s *Session) NewEntry(name string, rule Rule) *Entry {
 	p := newParticipant(s, name).withRule(rule)
-	p.batched = true
+	p.sharing = sharesInGroup
 	p, keys := p.reserveSuffix(true)
 	return &Entry{
 		attempt:  attempt{participant: p, txn: p.joinWithKeys(keys, s.identity)},
@@ -51,7 +50,7 @@ func (s *Session) Authorize(ctx context.Context, name string, rule Rule) error {
 	p := newParticipant(s, name).withRule(rule).withSuffix(0)
 	txn := p.lockJoin()
 	// etcd checks the permissions for all operations, even if they are not applied.
-	return p.send(ctx, rawclient.Guard{Key: txn.key, Rev: -1}, txn.then(rawclient.Put)).Err
+	return p.send(ctx, p.call(txn.then(), rawclient.Guard{Key: txn.key, Rev: -1})).Err
 }
 
 // Progress returns how far the entry has got.
@@ -95,7 +94,7 @@ func (e *Entry) Wait(ctx context.Context, waiting func(ahead Ticket)) (err error
 // Confirm is [Session.Authorize] for an entry that owns. It returns [lease.ErrSessionExpired] if the
 // ticket has been lost meanwhile.
 func (e *Entry) Confirm(ctx context.Context) error {
-	r := batch.Alone(ctx, batch.Call{Lease: e.lease(), Guard: e.queue.mine.guard(), Ops: e.txn.then(rawclient.Put)})
+	r := batch.Alone(ctx, e.call(e.txn.then(), e.queue.mine.guard()))
 	if r.Refused {
 		r.Err = lease.ErrSessionExpired
 	}
@@ -179,17 +178,14 @@ func (e *Entry) joinInPlaceOf(ctx context.Context, former *heldTicket) (applied 
 	// The key may exist even if the client panics, or if the request is refused because a proxy has repeated it.
 	e.queue.mine = Ticket{Key: e.txn.key}
 	version := e.keyVersion(e.txn.key)
-	r := e.sendDeletion(ctx, former.Ticket, &former.deletions, e.txn.then(rawclient.Swap))
+	r := e.sendDeletion(ctx, former.Ticket, &former.deletions, e.txn.then(), e.txn.keyIsAbsent())
 	if r.Uncertain {
 		e.expectLateJoin()
 	}
 	if r.Err != nil || r.Refused {
 		return false
 	}
-	var found *mvccpb.KeyValue
-	if e.queue, found = e.txn.afterSwap(r.Header, r.Responses[1:]); found != nil {
-		return true
-	}
+	e.queue = e.txn.afterPut(r.Header, r.Responses[1:])
 	switch v, _ := e.judgeJoin(e.queue.mine, true, version); {
 	case v == mustDelete:
 		e.cleanUp(e.queue.mine)

@@ -77,15 +77,18 @@ func (j joinTxn) conditions() (cmps []v3.Cmp) {
 	return cmps
 }
 
+// keyIsAbsent returns the condition of a join that waits in one queue, in the form that a batch takes.
+func (j joinTxn) keyIsAbsent() rawclient.Guard { return rawclient.Guard{Key: j.key} }
+
 // then returns the operations that join the queues. The reads come first, so that for a free lock
 // the server only looks at its index.
-func (j joinTxn) then(put rawclient.OpKind) []rawclient.Op {
+func (j joinTxn) then() []rawclient.Op {
 	ops := make([]rawclient.Op, 0, len(j.relevant)+len(j.keys))
 	for _, r := range j.relevant {
 		ops = append(ops, rawclient.Op{Kind: rawclient.Read, Key: r.from, End: r.end, Newest: r.newest})
 	}
 	for _, key := range j.keys {
-		ops = append(ops, rawclient.Op{Kind: put, Key: key, Value: j.value, Lease: j.leaseID})
+		ops = append(ops, rawclient.Op{Kind: rawclient.Put, Key: key, Value: j.value, Lease: j.leaseID})
 	}
 	// A reader does not read the keys of other readers, so it would never see one that is a leftover. So the
 	// first 16 readers of a session read those of the session. If all did, the cost would be quadratic.
@@ -112,19 +115,16 @@ func (j joinTxn) otherwise() []v3.Op {
 	return ops
 }
 
-// after returns the snapshot that the response shows. Keys that were just put are the newest in their queues.
+// after returns the snapshot that the response shows.
 //
 // If the participant's key existed before, after also returns that key. Then nothing is known of the
 // tickets ahead, unless it is the oldest. If the conditions were false and the key does not exist, the
 // snapshot has no ticket of its own, and all tickets that were read count as ahead.
 func (j joinTxn) after(resp *v3.TxnResponse) (s snapshot, found *mvccpb.KeyValue) {
-	s = snapshot{rule: j.rule, prefix: j.prefix, header: resp.Header}
 	if resp.Succeeded {
-		s.mine = Ticket{j.key, resp.Header.Revision}
-		s.add(j.relevant, keysOf(resp.Responses[:len(j.relevant)]))
-		s.ownReaders = ticketsOf(resp.Responses[len(resp.Responses)-1].GetResponseRange().GetKvs())
-		return s, nil
+		return j.afterPut(resp.Header, resp.Responses), nil
 	}
+	s = snapshot{rule: j.rule, prefix: j.prefix, header: resp.Header}
 	read := keysOf(resp.Responses)
 	if kvs := slices.Concat(read[:len(j.keys)]...); len(kvs) > 0 {
 		found = kvs[0]
@@ -144,10 +144,10 @@ func (j joinTxn) after(resp *v3.TxnResponse) (s snapshot, found *mvccpb.KeyValue
 	return s, found
 }
 
-// afterSwap is after for a join without conditions, whose put returns the former key.
-func (j joinTxn) afterSwap(header *pb.ResponseHeader, responses []*pb.ResponseOp) (s snapshot, found *mvccpb.KeyValue) {
-	if found = responses[len(j.relevant)].GetResponsePut().GetPrevKv(); found != nil {
-		return snapshot{rule: j.rule, prefix: j.prefix, mine: Ticket{j.key, found.CreateRevision}, header: header}, found
-	}
-	return j.after(&v3.TxnResponse{Header: header, Succeeded: true, Responses: responses})
+// afterPut is after for a join that has put its keys, which are then the newest in their queues.
+func (j joinTxn) afterPut(header *pb.ResponseHeader, responses []*pb.ResponseOp) snapshot {
+	s := snapshot{rule: j.rule, prefix: j.prefix, mine: Ticket{j.key, header.Revision}, header: header}
+	s.add(j.relevant, keysOf(responses[:len(j.relevant)]))
+	s.ownReaders = ticketsOf(responses[len(responses)-1].GetResponseRange().GetKvs())
+	return s
 }

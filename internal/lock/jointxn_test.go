@@ -18,7 +18,7 @@ func TestJoinTransaction(t *testing.T) {
 
 	join := p.joinWithKeys(p.ownKeys(), "v")
 	require.Equal(t, []v3.Cmp{v3.Compare(v3.CreateRevision("name/cafe"), "=", 0)}, join.conditions())
-	read, put := rawclient.Ops(join.then(rawclient.Put))[0], rawclient.Ops(join.then(rawclient.Put))[1]
+	read, put := rawclient.Ops(join.then())[0], rawclient.Ops(join.then())[1]
 	require.True(t, put.IsPut())
 	require.Equal(t, "name/cafe", string(put.KeyBytes()))
 	require.Equal(t, "v", string(put.ValueBytes()))
@@ -38,6 +38,6 @@ func TestJoinTransaction(t *testing.T) {
 	try := join
 	try.onlyIfFree = true
 	require.Equal(t, []v3.Cmp{v3.Compare(v3.CreateRevision("name/"), "<", int64(1)).WithPrefix()}, try.conditions())
-	require.Equal(t, rawclient.Ops(join.then(rawclient.Put)), rawclient.Ops(try.then(rawclient.Put)))
+	require.Equal(t, rawclient.Ops(join.then()), rawclient.Ops(try.then()))
 	require.Equal(t, join.otherwise(), try.otherwise())
 }

@@ -6,9 +6,7 @@ import (
 
 	v3 "go.etcd.io/etcd/client/v3"
 
-	"example.com/etcd/concurrency/internal/batch"
 	"example.com/etcd/concurrency/internal/lease"
-	"example.com/etcd/concurrency/internal/rawclient"
 )
 
 // A participant asks for one lock on behalf of a [Session]. It is immutable and safe for concurrent use.
@@ -22,7 +20,7 @@ type participant struct {
 	more    *[]string // prefixes of further queues; a pointer, so that a Mutex is comparable, as upstream's is
 	rule    Rule
 	suffix  string // of its key
-	batched bool   // its requests may be shared with those of others
+	sharing sharing
 }
 
 // newParticipant adds one "/" to the name, as upstream's package does.
@@ -38,18 +36,6 @@ func (p participant) withRule(r Rule) participant {
 // singleKey returns a participant for requests about one key, whoever has put it.
 func (p participant) singleKey() participant {
 	return participant{session: p.session, prefix: p.prefix}
-}
-
-// send applies the operations if the guard, which may be empty, is true.
-func (p participant) send(ctx context.Context, guard rawclient.Guard, ops []rawclient.Op) batch.Result {
-	call := batch.Call{Lease: p.lease(), Prefix: p.prefix, Guard: guard, Ops: ops}
-	if len(ops) == 1 && ops[0].Kind == rawclient.Delete {
-		call.Prefix = ops[0].Key // a leftover may be in another queue
-	}
-	if p.batched {
-		return p.session.group.batcher.Do(ctx, call)
-	}
-	return batch.Alone(ctx, call)
 }
 
 // mustInit panics for the participant of a zero handle.

@@ -20,6 +20,7 @@ type Session struct {
 	sweeper  *sweeper
 	searches *searches
 	group    *SessionGroup
+	mutexes  *batch.Batcher // see [sharesUnseen]
 }
 
 // NewSession returns a session with the lease, in a group of its own.
@@ -81,7 +82,7 @@ func (g *SessionGroup) newSession(l *lease.Lease, identity string) Session {
 	}
 	return Session{
 		lease: l, id: l.ID(), hexID: HexID(l.ID()), identity: identity,
-		table: table, sweeper: &sweeper{}, searches: &searches{}, group: g,
+		table: table, sweeper: &sweeper{}, searches: &searches{}, group: g, mutexes: mutexBatcherOf(l),
 	}
 }
 

@@ -10,15 +10,19 @@
 // those to the balancer. token.go keeps a stream usable that has stayed behind.
 package member
 
-import "google.golang.org/grpc"
+import (
+	"google.golang.org/grpc"
+
+	"example.com/etcd/concurrency/internal/rawclient"
+)
 
 // DialOptions installs the balancer and the interceptors.
 func DialOptions() []grpc.DialOption {
 	shared := &logins{latest: map[loginKey]*login{}}
-	return []grpc.DialOption{
+	return rawclient.Own(
 		grpc.WithDisableServiceConfig(), // that of etcd's resolver, which asks for round_robin
-		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"` + balancerName + `": {}}]}`),
+		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"`+balancerName+`": {}}]}`),
 		grpc.WithChainUnaryInterceptor(shared.intercept, interceptRequest),
 		grpc.WithChainStreamInterceptor(interceptStream),
-	}
+	)
 }

@@ -42,8 +42,7 @@ func (d *direct) commit(ctx context.Context, txn Txn) (*v3.TxnResponse, error) {
 	}
 	if d.namespace != "" {
 		for _, r := range resp.Responses {
-			d.strip(r.GetResponseRange().GetKvs()...)
-			d.strip(r.GetResponsePut().GetPrevKv())
+			d.strip(r.GetResponseRange().GetKvs())
 		}
 	}
 	return (*v3.TxnResponse)(resp), nil
@@ -58,8 +57,8 @@ func (d *direct) compare(g Guard) *pb.Compare {
 
 func (d *direct) request(op Op) *pb.RequestOp {
 	switch op.Kind {
-	case Put, Swap:
-		put := &pb.PutRequest{Key: d.key(op.Key), Value: []byte(op.Value), Lease: int64(op.Lease), PrevKv: op.Kind == Swap}
+	case Put:
+		put := &pb.PutRequest{Key: d.key(op.Key), Value: []byte(op.Value), Lease: int64(op.Lease)}
 		return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}}
 	case Delete:
 		del := &pb.DeleteRangeRequest{Key: d.key(op.Key)}
@@ -82,10 +81,8 @@ func (d *direct) end(end string) []byte {
 }
 
 // strip takes the namespace out of keys.
-func (d *direct) strip(kvs ...*mvccpb.KeyValue) {
+func (d *direct) strip(kvs []*mvccpb.KeyValue) {
 	for _, kv := range kvs {
-		if kv != nil {
-			kv.Key = kv.Key[len(d.namespace):]
-		}
+		kv.Key = kv.Key[len(d.namespace):]
 	}
 }

@@ -36,7 +36,6 @@ type OpKind int
 const (
 	Read OpKind = iota // keys without their values
 	Put
-	Swap // a Put that returns what it has replaced
 	Delete
 )
 
@@ -67,8 +66,6 @@ func (op Op) public() v3.Op {
 	switch op.Kind {
 	case Put:
 		return v3.OpPut(op.Key, op.Value, v3.WithLease(op.Lease))
-	case Swap:
-		return v3.OpPut(op.Key, op.Value, v3.WithLease(op.Lease), v3.WithPrevKV())
 	case Delete:
 		return v3.OpDelete(op.Key)
 	}

@@ -25,7 +25,7 @@ func BenchmarkPopularNames(b *testing.B) {
 		{1000, 64, time.Millisecond},
 	} {
 		b.Run(fmt.Sprintf("names=%d/rtt=%v/goroutines=%d", w.names, w.rtt, w.goroutines), func(b *testing.B) {
-			compare(b, andLocks(inTurns(upstreamLock)), func(b *testing.B, l locker) {
+			compare(b, andLocks(inTurns(upstreamLock), inTurns(mutexLock)), func(b *testing.B, l locker) {
 				defer c.reset(b)
 				lock, names := l.connect(b, c.withRTT(w.rtt)), make([]*rand.Zipf, scaled(w.goroutines))
 				for i := range names {

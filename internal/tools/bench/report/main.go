@@ -12,10 +12,10 @@
 // each library. Ratios are relative to the library BASE, by default upstream. A block that starts
 // with <!-- machine PATTERN --> says when and where the matching workloads ran.
 //
-// A summary compares one library with upstream in a few rows. Each pattern has to match exactly one
+// A summary compares some libraries with upstream in a few rows. Each pattern has to match exactly one
 // workload:
 //
-//	<!-- summary LIBRARY
+//	<!-- summary LIBRARY...
 //	PATTERN UNIT the label of the row
 //	-->
 //	<!-- end -->

@@ -65,19 +65,20 @@ func TestUpdate_RejectsDamagedResults(t *testing.T) {
 }
 
 func TestUpdate_SummaryOnEveryPage(t *testing.T) {
-	const begin = "<!-- summary Locks.Do\n=4$ ops/s four goroutines\n=1$ p99-sec one goroutine\n-->\n"
+	const begin = "<!-- summary Mutex.Do Locks.Do\n=4$ ops/s four goroutines\n=1$ p99-sec one goroutine\n-->\n"
 	newPage(t, begin+"stale\n<!-- end -->\n")
 	require.NoError(t, os.WriteFile("other.md", []byte(begin+"<!-- end -->\n"), 0o600))
 	require.NoError(t, os.WriteFile("new.txt", []byte(
 		prefix+"1/lib=upstream 1 2000000 p99-ns\n"+prefix+"1/lib=Locks.Do 1 1000000 p99-ns\n"+
-			prefix+"4/lib=upstream 1 30 ops/s\n"+prefix+"4/lib=Locks.Do 1 90 ops/s\n"+prefix+"4/lib=Mutex.Do 1 31 ops/s\n"), 0o600))
+			prefix+"1/lib=Mutex.Do 1 4000000 p99-ns\n"+
+			prefix+"4/lib=upstream 1 30 ops/s\n"+prefix+"4/lib=Locks.Do 1 90 ops/s\n"+prefix+"4/lib=Mutex.Do 1 60 ops/s\n"), 0o600))
 	both := publication{results: "page.txt", chart: "page.svg", pages: []string{"page.md", "other.md"}}
 	require.NoError(t, both.update([]string{"new.txt"}))
 	for _, page := range both.pages {
 		text, err := os.ReadFile(page)
 		require.NoError(t, err)
-		require.Equal(t, begin+"\n| | upstream's `Mutex` | `Locks.Do` |\n|---|---:|---:|\n"+
-			"| four goroutines | 30 | 90 (3×) |\n| one goroutine | 2 ms | 1 ms (0.5×) |\n\n<!-- end -->\n", string(text))
+		require.Equal(t, begin+"\n| | upstream's `Mutex` | `Mutex.Do` | `Locks.Do` |\n|---|---:|---:|---:|\n"+
+			"| four goroutines | 30 | 60 (2×) | 90 (3×) |\n| one goroutine | 2 ms | 4 ms (2×) | 1 ms (0.5×) |\n\n<!-- end -->\n", string(text))
 	}
 }
 

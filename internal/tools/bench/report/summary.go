@@ -7,18 +7,18 @@ import (
 	"strings"
 )
 
-var summaryBlock = regexp.MustCompile(`(?s)(<!-- summary (\S+)\n(.*?)-->\n).*?(<!-- end -->)`)
+var summaryBlock = regexp.MustCompile(`(?s)(<!-- summary ([^\n]+)\n(.*?)-->\n).*?(<!-- end -->)`)
 
 // fillSummaries regenerates the summaries of a page.
 func fillSummaries(page string, all workloads) (string, error) {
 	var errs []error
 	page = summaryBlock.ReplaceAllStringFunc(page, func(old string) string {
 		m := summaryBlock.FindStringSubmatch(old)
-		begin, lib, rows, end := m[1], m[2], m[3], m[4]
+		begin, libs, rows, end := m[1], strings.Fields(m[2]), m[3], m[4]
 		var out strings.Builder
-		fmt.Fprintf(&out, "| | upstream's `Mutex` | `%s` |\n|---|---:|---:|\n", lib)
+		fmt.Fprintf(&out, "| | upstream's `Mutex` | `%s` |\n|---|---:|%s\n", strings.Join(libs, "` | `"), strings.Repeat("---:|", len(libs)))
 		for spec := range strings.Lines(rows) {
-			row, err := summaryRow(spec, lib, all)
+			row, err := summaryRow(spec, libs, all)
 			errs = append(errs, err)
 			out.WriteString(row)
 		}
@@ -28,7 +28,7 @@ func fillSummaries(page string, all workloads) (string, error) {
 }
 
 // summaryRow returns the row for a line of the form "PATTERN UNIT label".
-func summaryRow(spec, lib string, all workloads) (string, error) {
+func summaryRow(spec string, libs []string, all workloads) (string, error) {
 	fields := strings.Fields(spec)
 	if len(fields) < 3 {
 		return "", fmt.Errorf("the row %q needs a pattern, a unit and a label", strings.TrimSpace(spec))
@@ -42,5 +42,9 @@ func summaryRow(spec, lib string, all workloads) (string, error) {
 		return "", fmt.Errorf("%s matches %d workloads instead of one", pattern, len(ws))
 	}
 	unit, label := fields[1], strings.Join(fields[2:], " ")
-	return fmt.Sprintf("| %s | %s | %s |\n", label, cell(ws[0], "upstream", unit, "upstream"), cell(ws[0], lib, unit, "upstream")), nil
+	cells := []string{label, cell(ws[0], "upstream", unit, "upstream")}
+	for _, lib := range libs {
+		cells = append(cells, cell(ws[0], lib, unit, "upstream"))
+	}
+	return "| " + strings.Join(cells, " | ") + " |\n", nil
 }

@@ -1,0 +1,84 @@
+package lock
+
+import (
+	"context"
+	"sync"
+	"time"
+	"weak"
+
+	"example.com/etcd/concurrency/internal/batch"
+	"example.com/etcd/concurrency/internal/lease"
+	"example.com/etcd/concurrency/internal/perclient"
+	"example.com/etcd/concurrency/internal/rawclient"
+	"example.com/etcd/concurrency/internal/weakmap"
+)
+
+// sharing says with whom a participant shares its requests.
+type sharing int
+
+const (
+	sharesNothing sharing = iota
+	// sharesInGroup is for Locks and cleanups, whose requests may carry the context values of another call, or none.
+	sharesInGroup
+	// sharesUnseen is for a Mutex, which has never said so. It shares with the others of its client, but only if
+	// the program can't tell.
+	sharesUnseen
+)
+
+// batcher returns the batcher for a request of the participant, or nil if that has to go alone.
+func (p participant) batcher() *batch.Batcher {
+	switch {
+	case p.sharing == sharesInGroup:
+		return &p.session.group.batcher
+	case p.sharing == sharesUnseen && p.lease().Conn().Unseen():
+		return p.session.mutexes
+	}
+	return nil
+}
+
+// call returns a call that applies the operations if the guards are true.
+func (p participant) call(ops []rawclient.Op, guards ...rawclient.Guard) batch.Call {
+	call := batch.Call{Lease: p.lease(), Prefix: p.prefix, Guards: guards, Ops: ops}
+	if len(ops) == 1 && ops[0].Kind == rawclient.Delete {
+		call.Prefix = ops[0].Key // a leftover may be in another queue
+	}
+	return call
+}
+
+// send sends the call, together with others if it may.
+func (p participant) send(ctx context.Context, call batch.Call) batch.Result {
+	if b := p.batcher(); b != nil {
+		return b.Do(ctx, call)
+	}
+	return batch.Alone(ctx, call)
+}
+
+// minFreeOnAdopted is how many locks in a row a session with an adopted lease has to find free before it no longer
+// expects inherited keys.
+const minFreeOnAdopted = 8
+
+// mayFindKey reports whether a join is likely to find the key of a Mutex. Its guard would then be false, which
+// costs all calls of a batch two more round trips.
+func (p participant) mayFindKey(key string) (likely bool) {
+	u := &p.session.group.uncontended
+	p.withKey(key, func(k *sharedKey) { likely = k.users > 1 || k.ticket != 0 || len(k.deleting) > 0 })
+	return likely || p.lease().AdoptedAt() != 0 && !u.short.Load() && u.n.Load() < minFreeOnAdopted
+}
+
+// mutexBatchers has the batchers of Mutexes, for as long as a session refers to them.
+var mutexBatchers struct {
+	mu sync.Mutex
+	of weakmap.Map[batcherKey, batch.Batcher]
+}
+
+// A batcherKey is what the calls of a batch have in common. The timeout decides when its request is hedged.
+type batcherKey struct {
+	client          weak.Pointer[perclient.State]
+	failoverTimeout time.Duration
+}
+
+func mutexBatcherOf(l *lease.Lease) *batch.Batcher {
+	mutexBatchers.mu.Lock()
+	defer mutexBatchers.mu.Unlock()
+	return mutexBatchers.of.Get(batcherKey{weak.Make(l.PerClient()), l.FailoverTimeout()}, func() *batch.Batcher { return new(batch.Batcher) })
+}

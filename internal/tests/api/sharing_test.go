@@ -1,0 +1,268 @@
+package api_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/namespace"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+	"example.com/etcd/concurrency/internal/rawclient"
+)
+
+// burst is enough calls at once to share requests.
+const burst = 40
+
+// unseenProcess is [service.process] with an interceptor that the library takes for its own.
+func (s *service) unseenProcess() *process {
+	p := &process{}
+	p.client, p.network = s.Client("unseen", rawclient.Own(grpc.WithChainUnaryInterceptor(p.intercept))...)
+	p.network.SetRoundTrip(virtual.RoundTrip{Min: 2 * time.Millisecond, Max: 2 * time.Millisecond})
+	return p
+}
+
+// shared returns the keys that the process has put together with others since the last call of sent.
+func (p *process) shared() (keys []string) {
+	txns, _ := p.sent()
+	for _, txn := range txns {
+		if put := keysPut(txn); len(put) > 1 {
+			keys = append(keys, put...)
+		}
+	}
+	return keys
+}
+
+// lockAll takes n locks at once, and checks that each is held.
+func lockAll(t *testing.T, ctx context.Context, n int, open func(name string) holder) []holder {
+	all := make([]holder, n)
+	for i := range all {
+		all[i] = open(fmt.Sprint("orders/", i))
+	}
+	together(n, func(i int) { assert.NoError(t, all[i].take(ctx)) })
+	return all
+}
+
+func on(s *concurrency.Session, handle func(*concurrency.Session, string) holder) func(string) holder {
+	return func(name string) holder { return handle(s, name) }
+}
+
+func TestSharing_MutexesShareRequests(t *testing.T) {
+	t.Parallel()
+	for name, open := range map[string]func(*testing.T, *clientv3.Client) func(string) holder{
+		"Mutex":      func(t *testing.T, c *clientv3.Client) func(string) holder { return on(session(t, c), lockOf) },
+		"LocalMutex": func(t *testing.T, c *clientv3.Client) func(string) holder { return on(session(t, c), localMutexOf) },
+		"SessionEach": func(t *testing.T, c *clientv3.Client) func(string) holder {
+			return func(name string) holder { return lockOf(session(t, c), name) }
+		},
+		"Namespace": func(t *testing.T, c *clientv3.Client) func(string) holder {
+			c.KV, c.Watcher = namespace.NewKV(c.KV, "app/"), namespace.NewWatcher(c.Watcher, "app/")
+			return on(session(t, c), lockOf)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runService(t, func(t *testing.T, s *service) {
+				p := s.unseenProcess()
+				all := lockAll(t, t.Context(), burst, open(t, p.client))
+				require.NotEmpty(t, p.shared())
+				headers := map[*pb.ResponseHeader]bool{}
+				for _, h := range all {
+					resp, err := p.client.Txn(t.Context()).If(h.owns()).Commit()
+					require.NoError(t, err)
+					require.True(t, resp.Succeeded)
+					require.Equal(t, h.Rev(), h.header().Revision)
+					headers[h.header()] = true
+				}
+				require.Len(t, headers, burst)
+
+				p.sent()
+				together(burst, func(i int) { assert.NoError(t, all[i].giveBack(t.Context())) })
+				_, requests := p.sent()
+				require.Less(t, requests, burst)
+				require.Empty(t, etcdtest.Keys(t, p.client, "orders/"))
+			})
+		})
+	}
+}
+
+func TestSharing_NotIfTheProgramCouldTell(t *testing.T) {
+	t.Parallel()
+	for name, prepare := range map[string]func(*testing.T, *service) (*process, context.Context){
+		"Interceptor": func(t *testing.T, s *service) (*process, context.Context) { return s.process("seen"), t.Context() },
+		"WrappedKV": func(t *testing.T, s *service) (*process, context.Context) {
+			p := s.unseenProcess()
+			p.client.KV = struct{ clientv3.KV }{p.client.KV}
+			return p, t.Context()
+		},
+		"KVOfAnotherClient": func(t *testing.T, s *service) (*process, context.Context) {
+			p, c := s.process("seen"), s.unseenProcess().client
+			c.KV, p.client = p.client.KV, c
+			return p, t.Context()
+		},
+		"Metadata": func(t *testing.T, s *service) (*process, context.Context) {
+			return s.unseenProcess(), metadata.AppendToOutgoingContext(t.Context(), "user", "u")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runService(t, func(t *testing.T, s *service) {
+				p, ctx := prepare(t, s)
+				open := on(session(t, p.client), lockOf)
+				p.sent()
+				all := lockAll(t, ctx, burst, open)
+				together(burst, func(i int) { assert.NoError(t, all[i].giveBack(ctx)) })
+				_, requests := p.sent()
+				require.Equal(t, 2*burst, requests)
+			})
+		})
+	}
+}
+
+func TestSharing_FewCallsSendTheSameRequests(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		shapes := func(p *process) (all []string) {
+			holders := lockAll(t, t.Context(), 8, on(session(t, p.client), lockOf))
+			together(len(holders), func(i int) { assert.NoError(t, holders[i].giveBack(t.Context())) })
+			txns, _ := p.sent()
+			for _, txn := range txns {
+				all = append(all, fmt.Sprint(len(txn.Compare), len(txn.Success), len(txn.Failure)))
+			}
+			return all
+		}
+		require.Equal(t, shapes(s.process("seen")), shapes(s.unseenProcess()))
+	})
+}
+
+func TestSharing_NotWithoutAConnection(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.unseenProcess()
+		open := on(session(t, p.client), lockOf)
+		s.Server().Stop()
+		time.AfterFunc(5*time.Second, func() { assert.NoError(t, s.Server().Start()) })
+		lockAll(t, t.Context(), burst, open)
+		require.Empty(t, p.shared())
+	})
+}
+
+func TestSharing_JoinThatFindsItsKeyGoesAlone(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.unseenProcess()
+		former := session(t, p.client)
+		first := lockAll(t, t.Context(), burst, on(former, lockOf))
+		p.sent()
+		lockAll(t, t.Context(), burst, on(former, lockOf))
+		require.Empty(t, p.shared(), "the session holds them")
+
+		former.Orphan()
+		successor := s.unseenProcess()
+		inherited := lockAll(t, t.Context(), burst, on(session(t, successor.client, concurrency.WithLease(former.Lease())), lockOf))
+		require.Empty(t, successor.shared(), "it has inherited them")
+		for i, h := range inherited {
+			require.Equal(t, first[i].Rev(), h.Rev())
+		}
+	})
+}
+
+func TestSharing_ReleaseOfATicketThatHasEndedGoesAlone(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.unseenProcess()
+		open := on(session(t, p.client), lockOf)
+		first, second := lockAll(t, t.Context(), burst, open), lockAll(t, t.Context(), burst, open)
+		together(burst, func(i int) { assert.NoError(t, first[i].giveBack(t.Context())) })
+		p.sent()
+		together(burst, func(i int) { assert.NoError(t, second[i].giveBack(t.Context())) })
+		_, requests := p.sent()
+		require.Equal(t, burst, requests)
+	})
+}
+
+func TestSharing_LostResponseKeepsTheTickets(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		var lost atomic.Bool
+		c, network := s.Client("unseen", rawclient.Own(grpc.WithChainUnaryInterceptor(func(
+			ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+		) error {
+			err := invoke(ctx, method, req, resp, cc, opts...)
+			if txn, _ := req.(*pb.TxnRequest); txn != nil && len(keysPut(txn)) > 1 && !lost.Swap(true) {
+				return rpctypes.ErrGRPCLeaderChanged
+			}
+			return err
+		}))...)
+		network.SetRoundTrip(virtual.RoundTrip{Min: 2 * time.Millisecond, Max: 2 * time.Millisecond})
+		all := lockAll(t, t.Context(), burst, on(session(t, c), lockOf))
+		require.True(t, lost.Load())
+		s.Sleep(time.Minute)
+		keys := etcdtest.Keys(t, c, "orders/")
+		require.Len(t, keys, burst)
+		for _, kv := range keys {
+			require.True(t, slices.ContainsFunc(all, func(h holder) bool { return h.Key() == string(kv.Key) && h.Rev() == kv.CreateRevision }))
+		}
+	})
+}
+
+// Sessions of one client ask for the same and for nested names in one burst.
+func TestSharing_QueuesStayExclusive(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.unseenProcess()
+		var sessions []*concurrency.Session
+		for range burst {
+			sessions = append(sessions, session(t, p.client))
+		}
+		var inside sync.Map
+		together(burst, func(i int) {
+			group := fmt.Sprint("group", i%10)
+			name := []string{group, group, group + "/nested", fmt.Sprint("free", i)}[i/10]
+			assert.NoError(t, concurrency.NewMutex(sessions[i], name).Do(t.Context(), func(context.Context) error {
+				_, taken := inside.LoadOrStore(name, true)
+				assert.False(t, taken, name)
+				time.Sleep(100 * time.Millisecond)
+				inside.Delete(name)
+				return nil
+			}))
+		})
+		txns, _ := p.sent()
+		for _, txn := range txns {
+			groups := map[string]bool{}
+			for _, key := range keysPut(txn) {
+				group, _, _ := strings.Cut(key, "/")
+				require.False(t, groups[group], "two keys of the queue %s have one revision", group)
+				groups[group] = true
+			}
+		}
+	})
+}
+
+func TestSharing_NoCallFailsForAnother(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.unseenProcess()
+		alive, gone := session(t, p.client), session(t, p.client)
+		revoke(t, s.outside, gone)
+		hasty, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+		defer cancel()
+		together(burst, func(i int) {
+			switch name := fmt.Sprint("orders/", i); i % 4 {
+			case 0:
+				assert.Error(t, concurrency.NewMutex(gone, name).Lock(t.Context()))
+			case 1:
+				assert.Equal(t, context.DeadlineExceeded, concurrency.NewMutex(alive, name).Lock(hasty))
+			default:
+				assert.NoError(t, within(t, 20*time.Millisecond, func() error { return concurrency.NewMutex(alive, name).Lock(t.Context()) }))
+			}
+		})
+		s.Sleep(time.Second)
+		require.Len(t, etcdtest.Keys(t, s.outside, "orders/"), burst/2)
+	})
+}
