@@ -23,6 +23,22 @@ func (w *worker) local(ctx context.Context) {
 	})
 }
 
+// mutexBurst starts many calls of Mutex and LocalMutex at the same instant, so that they share requests. Some have
+// the same name, and some a nested one.
+func (w *worker) mutexBurst(ctx context.Context) {
+	s := w.session
+	w.bursting.Add(1)
+	defer time.AfterFunc(4*w.Plan.LongestTTL(), func() { w.bursting.Add(-1) }) // for calls that have shared with the last
+	w.concurrently(1+w.rnd.IntN(w.Plan.Burst), func(caller *worker) {
+		name := caller.drawLock(0.9)
+		if w.who.Client%2 == 0 {
+			caller.takeShared(ctx, s, name)
+		} else {
+			caller.takeLocal(ctx, s, name, concurrency.NewLocalMutex(bare(s), name))
+		}
+	})
+}
+
 func (w *worker) takeLocal(ctx context.Context, s *session, name string, m *concurrency.LocalMutex) {
 	c := call{op: "Do", name: name, lease: s.lease, limit: w.patience()}
 	var owned context.Context

@@ -14,12 +14,14 @@ import (
 type Requests struct {
 	Batches    int // requests that join or release for several calls
 	Batched    int // joins and releases in them
+	MutexJoins int // of those, the joins of a Mutex or a LocalMutex
 	ShortJoins int // alone or in a batch
 }
 
 func (r *Requests) add(o Requests) {
 	r.Batches += o.Batches
 	r.Batched += o.Batched
+	r.MutexJoins += o.MutexJoins
 	r.ShortJoins += o.ShortJoins
 }
 
@@ -28,6 +30,11 @@ func (r *Requests) count(txn *pb.TxnRequest) {
 	if len(keys) > 1 && !ofMultiMutex(keys) {
 		r.Batches++
 		r.Batched += len(keys)
+		for _, op := range txn.Success {
+			if put := op.GetRequestPut(); put != nil && history.LifeOf(string(put.Key)).Number == "" {
+				r.MutexJoins++
+			}
+		}
 	}
 	for _, c := range txn.Compare {
 		empty := len(c.RangeEnd) > 0 && c.Target == pb.Compare_CREATE && c.Result == pb.Compare_EQUAL && c.GetCreateRevision() == 0

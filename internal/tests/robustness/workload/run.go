@@ -207,7 +207,8 @@ type Node struct {
 
 	workers, background sync.WaitGroup
 	stop                context.CancelFunc
-	leads               bool // calls RunLeader
+	leads               bool         // calls RunLeader
+	bursting            atomic.Int64 // bursts of Mutex calls that are in progress or have just ended
 
 	pendingMu sync.Mutex // guards the fields below
 	pending   map[*pendingCall]bool
