@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	upstream "go.etcd.io/etcd/client/v3/concurrency"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
@@ -99,6 +100,18 @@ func TestStay_RequestThatIsSlowByNature(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The transaction of upstream's Mutex has a range, but is not slow by nature.
+func TestStay_UpstreamMutexLeavesAMemberThatStallsWrites(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client()
+		session, err := upstream.NewSession(client)
+		require.NoError(t, err)
+		defer session.Orphan()
+		c.inUse(client).set(only(frozen, "Txn"))
+		require.Equal(t, 1, load(t, 5, 5*time.Second, 3*time.Second, upstream.NewMutex(session, "lock").Lock))
+	})
 }
 
 func TestStay_ProbesDuringAnOutageAreFewAndEndWithIt(t *testing.T) {

@@ -29,8 +29,10 @@ func txnHasRange(txn *pb.TxnRequest) bool {
 }
 
 func opHasRange(op *pb.RequestOp) bool {
-	return len(op.GetRequestRange().GetRangeEnd()) > 0 || len(op.GetRequestDeleteRange().GetRangeEnd()) > 0 ||
-		txnHasRange(op.GetRequestTxn())
+	if read := op.GetRequestRange(); read != nil {
+		return len(read.RangeEnd) > 0 && read.Limit != 1 // upstream's Mutex reads the first key of its queue
+	}
+	return len(op.GetRequestDeleteRange().GetRangeEnd()) > 0 || txnHasRange(op.GetRequestTxn())
 }
 
 // lengthyKey marks the context of a lengthy request, because the picker doesn't see the request itself.
