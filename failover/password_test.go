@@ -104,6 +104,45 @@ func TestPassword_LoginThatIsStuckHoldsUpFewRequests(t *testing.T) {
 	})
 }
 
+func TestPassword_LoginsOfAnOutageEndWithTheirCallers(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client(withPassword(t, c))
+		lease, err := client.Grant(t.Context(), 600)
+		require.NoError(t, err)
+		c.restartAll(func() {
+			load(t, 70, time.Second, time.Second, func(ctx context.Context) error {
+				_, err := client.KeepAliveOnce(ctx, lease.ID)
+				return err
+			})
+			c.forget()
+		})
+		client.ActiveConnection().ResetConnectBackoff()
+		time.Sleep(5 * time.Second)
+		require.Zero(t, c.count("Authenticate"))
+	})
+}
+
+func TestPassword_WatchOutlastsALongOutage(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client(withPassword(t, c))
+		events := watch(t, client)
+		c.restartAll(func() { time.Sleep(2 * time.Hour) })
+		time.Sleep(3 * time.Minute)
+		requireEvent(t, client, events, moveTime)
+	})
+}
+
+// restartAll calls during while no member is running.
+func (c *cluster) restartAll(during func()) {
+	for _, m := range c.members {
+		m.server.Stop()
+	}
+	during()
+	for _, m := range c.members {
+		m.start(c.etcd)
+	}
+}
+
 func TestPassword_LoginsWithOtherCredentialsAreNotShared(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
 		client := c.client(withPassword(t, c))

@@ -16,13 +16,9 @@ import (
 // etcd's default tokens stay alive only on members that see them. So after a move, each request may be refused,
 // and etcd's client logs in for each. That can take more CPU time than the member has, so they share a login.
 
-const (
-	// shareFor is how long a login takes on further callers. One that is stuck, as behind a proxy, then holds up
-	// only a few.
-	shareFor = 500 * time.Millisecond
-	// loginTimeout ends a login whose callers have long gone.
-	loginTimeout = time.Minute
-)
+// shareFor is how long a login takes on further callers. One that is stuck, as behind a proxy, then holds up
+// only a few.
+const shareFor = 500 * time.Millisecond
 
 type loginKey struct {
 	conn           *grpc.ClientConn
@@ -32,13 +28,13 @@ type loginKey struct {
 // A login runs in the background. If it ended with its first caller, a server that is slower than the
 // callers' deadlines would begin one after the other, and complete none.
 type login struct {
-	began time.Time
-	done  chan struct{} // closed when the fields below are set
-	resp  pb.AuthenticateResponse
-	err   error
+	callers sync.WaitGroup
+	done    chan struct{} // closed when the fields below are set
+	resp    pb.AuthenticateResponse
+	err     error
 }
 
-// logins has the latest login of each client, while it is in flight.
+// logins has the login of each client that takes on further callers.
 type logins struct {
 	mu     sync.Mutex
 	latest map[loginKey]*login
@@ -53,46 +49,67 @@ func (all *logins) intercept(
 	if !isLogin || !ok {
 		return invoke(ctx, method, req, resp, cc, opts...)
 	}
-	send := func(resp *pb.AuthenticateResponse) error {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), loginTimeout)
-		defer cancel()
+	send := func(ctx context.Context, resp *pb.AuthenticateResponse) error {
 		return invoke(ctx, method, req, resp, cc, slices.DeleteFunc(slices.Clone(opts), writesToCaller)...)
 	}
 	for ctx.Err() == nil {
-		l, started := all.join(loginKey{cc, user.Name, user.Password}, send)
-		select {
-		case <-ctx.Done():
-		case <-l.done:
-			if l.err == nil {
-				result.Header, result.Token = l.resp.Header, l.resp.Token
-			}
-			if l.err == nil || started || appliesToAll(l.err) {
-				return l.err
-			}
+		l, started := all.join(ctx, loginKey{cc, user.Name, user.Password}, send)
+		if !l.wait(ctx) {
+			break
+		}
+		if l.err == nil {
+			result.Header, result.Token = l.resp.Header, l.resp.Token
+		}
+		if l.err == nil || started || appliesToAll(l.err) {
+			return l.err
 		}
 	}
 	return status.FromContextError(ctx.Err()).Err()
 }
 
-// join returns a recent login, or starts one that calls send.
-func (all *logins) join(key loginKey, send func(*pb.AuthenticateResponse) error) (l *login, started bool) {
+// join returns a recent login, or starts one that calls send. The caller has to wait for it.
+func (all *logins) join(
+	ctx context.Context, key loginKey, send func(context.Context, *pb.AuthenticateResponse) error,
+) (l *login, started bool) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	if l = all.latest[key]; l != nil && time.Since(l.began) < shareFor {
+	if l = all.latest[key]; l != nil {
+		l.callers.Add(1)
 		return l, false
 	}
-	l = &login{began: time.Now(), done: make(chan struct{})}
+	l = &login{done: make(chan struct{})}
+	l.callers.Add(1)
 	all.latest[key] = l
-	go func() {
-		defer close(l.done)
-		l.err = send(&l.resp)
+	stopSharing := sync.OnceFunc(func() {
 		all.mu.Lock()
 		defer all.mu.Unlock()
-		if all.latest[key] == l {
-			delete(all.latest, key)
-		}
+		delete(all.latest, key)
+	})
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	abandon := time.AfterFunc(shareFor, func() {
+		stopSharing()
+		l.callers.Wait()
+		cancel() // or the logins of an outage would all arrive at its end
+	})
+	go func() {
+		defer cancel()
+		l.err = send(ctx, &l.resp)
+		abandon.Stop()
+		stopSharing()
+		close(l.done)
 	}()
 	return l, true
+}
+
+// wait reports whether the login has ended before ctx.
+func (l *login) wait(ctx context.Context) bool {
+	defer l.callers.Done()
+	select {
+	case <-l.done:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // appliesToAll reports whether the error of a login is independent of its caller's metadata.
