@@ -93,7 +93,7 @@ func TestWatch_LeavesAMemberThatStaysBad(t *testing.T) {
 					bad.set(f)
 					within(t, moveTime, get(client))
 					requireEvent(t, c.direct, events, watchMoveTime)
-					time.Sleep(watchMoveTime)
+					time.Sleep(20 * time.Second)
 					require.Equal(t, 1, c.count("Watch"))
 					c.forget()
 					time.Sleep(time.Minute)
@@ -118,28 +118,47 @@ func TestWatch_OutlastsAnOutageOfAllMembers(t *testing.T) {
 	})
 }
 
-// Each member stalls for half a minute when the watch comes to it.
 func TestWatch_CatchingUpCausesNoFurtherMove(t *testing.T) {
+	stallWhenAWatchComes := func(m *member) {
+		var until atomic.Int64
+		m.set(func(kind string) (time.Duration, error) {
+			if kind == "Watch" {
+				until.Store(time.Now().Add(30 * time.Second).UnixNano())
+			}
+			if kind == "probe" || kind == "Range" {
+				return time.Until(time.Unix(0, until.Load())), nil
+			}
+			return 0, nil
+		})
+	}
+	for name, every := range map[string]time.Duration{"Busy": time.Second, "Idle": 20 * time.Second} {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, c *cluster) {
+				client := c.client()
+				events, bad := watch(t, client), c.inUse(client)
+				for _, m := range c.except(bad) {
+					stallWhenAWatchComes(m)
+				}
+				bad.set(frozen)
+				time.AfterFunc(watchMoveTime, func() { stallWhenAWatchComes(bad) })
+				require.Zero(t, load(t, int(10*time.Minute/every), every, time.Second, get(client)))
+				require.Equal(t, 1, c.count("Watch"))
+				requireEvent(t, c.direct, events, moveTime)
+			})
+		})
+	}
+}
+
+func TestWatch_MovesAgainOnceItsMemberHasCaughtUp(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
 		client := c.client()
-		events, bad := watch(t, client), c.inUse(client)
-		for _, m := range c.except(bad) {
-			var until atomic.Int64
-			m.set(func(kind string) (time.Duration, error) {
-				if kind == "Watch" {
-					until.Store(time.Now().Add(30 * time.Second).UnixNano())
-				}
-				if kind == "probe" || kind == "Range" {
-					return time.Until(time.Unix(0, until.Load())), nil
-				}
-				return 0, nil
-			})
-		}
-		bad.set(frozen)
-		time.AfterFunc(watchMoveTime, func() { bad.set(nil) })
-		require.Zero(t, load(t, 600, time.Second, time.Second, get(client)))
-		require.Equal(t, 1, c.count("Watch"))
-		requireEvent(t, c.direct, events, moveTime)
+		events := watch(t, client)
+		c.pause(client, watchMoveTime)
+		second := c.pause(client, 0)
+		time.Sleep(time.Minute)
+		second.set(frozen)
+		within(t, moveTime, get(client))
+		requireEvent(t, c.direct, events, watchMoveTime)
 	})
 }
 
@@ -209,5 +228,23 @@ func TestWatch_OnAnEndpointThatWasRemoved(t *testing.T) {
 			return ctx.Err()
 		})
 		requireEvent(t, c.direct, events, moveTime)
+	})
+}
+
+// Sync replaces a name for all members by the names of each.
+func TestWatch_LeavesABadMemberThatHasGotAnotherName(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		bad := c.members[0]
+		client := c.client(knowing(bad))
+		events := watch(t, client)
+		bad.endpoint = "renamed:2379"
+		client.SetEndpoints(bad.endpoint)
+		time.Sleep(time.Second)
+		client.SetEndpoints(endpoints(c.members...)...)
+		time.Sleep(time.Second)
+		require.Same(t, bad, c.inUse(client))
+		bad.set(frozen)
+		within(t, moveTime, get(client))
+		requireEvent(t, c.direct, events, watchMoveTime)
 	})
 }

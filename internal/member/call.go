@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -19,6 +20,7 @@ type call struct {
 	isStream bool
 
 	route        atomic.Pointer[route] // set by the picker
+	memberID     atomic.Uint64         // set by the first response
 	unsupervised atomic.Bool           // see [selector.dropWatches]
 }
 
@@ -61,6 +63,13 @@ func (s *selector) route(c *call) (st *stay, detach func() bool) {
 	detach = context.AfterFunc(brokenOff, func() { c.cancel(errBrokenOff) })
 	c.route.Store(&route{s, st, detach})
 	return st, detach
+}
+
+// answeredBy records the member that has sent a response.
+func (c *call) answeredBy(header *pb.ResponseHeader) {
+	if r, id := c.route.Load(), header.GetMemberId(); r != nil && id != 0 && c.memberID.CompareAndSwap(0, id) {
+		r.stay.memberID.CompareAndSwap(0, id)
+	}
 }
 
 // explain returns errBrokenOff in place of the error of a call that was broken off.

@@ -28,6 +28,7 @@ func interceptRequest(
 		defer c.cancel(nil)
 		err := invoke(c.ctx, method, req, resp, cc, opts...)
 		if r, ok := resp.(response); ok && err == nil && c.route.Load() != nil {
+			c.answeredBy(r.GetHeader())
 			c.route.Load().selector.inFlight.observe(r.GetHeader())
 		}
 		return c.explain(err)

@@ -48,7 +48,8 @@ type selector struct {
 	members      []member
 	stop         context.CancelFunc // ends supervise; may be nil
 	watches      map[balancer.SubConn]*settled
-	watchesMoved time.Time // when settled ones were last broken off
+	strays       map[*call]struct{} // see [selector.dropWatches]
+	watchesMoved time.Time          // when settled ones were last broken off
 }
 
 // setConnected tells the selector to which members the client has a connection.
@@ -170,9 +171,9 @@ func (s *selector) move(ctx context.Context, to member, withRequests bool) bool 
 	if ctx.Err() != nil {
 		return false
 	}
-	old := s.current.Load().conn
+	old := s.current.Load()
 	s.use(to.conn)
-	s.members[s.index(old)].left = time.Now()
+	s.members[s.index(old.conn)].left = time.Now()
 	s.leaveWatches(old)
 	if withRequests {
 		s.inFlight.requests.breakOff()

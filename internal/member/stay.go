@@ -25,6 +25,7 @@ type stay struct {
 	conn      balancer.SubConn
 	suspected chan struct{}             // has a token if the members are to be compared
 	failure   atomic.Pointer[time.Time] // when the request that failed last was sent
+	memberID  atomic.Uint64             // 0 before the first response
 	usual     atomic.Int64              // a moving average of the latency, which may miss a concurrent sample
 }
 

@@ -69,6 +69,9 @@ func (s *stream) SendMsg(m any) error {
 
 func (s *stream) RecvMsg(m any) error {
 	err := s.ClientStream.RecvMsg(m)
+	if r, ok := m.(response); ok && err == nil {
+		s.call.answeredBy(r.GetHeader())
+	}
 	s.received(err)
 	if err != nil {
 		s.call.cancel(nil)

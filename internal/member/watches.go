@@ -19,14 +19,17 @@ const (
 	// The watches move when their member has lost so many comparisons in a row, with this pause between them.
 	// That takes about five seconds.
 	maxLosses, recheckAfter = 12, 300 * time.Millisecond
-	// A member that is left so soon after watches have moved to it may be reading their history. The next one
-	// would have to do the same, so they stay for longer than that can take.
+	// A member to which watches have moved may stall because it reads their history, and the next one would have
+	// to do the same. So they stay until it has answered promptly for catchUpBegins, or for at most catchUpLasts.
 	catchUpBegins, catchUpLasts = 10 * time.Second, 5 * time.Minute
 )
 
 // settled are the streams of watches that are settled on one connection.
 type settled struct {
 	calls      map[*call]struct{}
+	ctx        context.Context // ends when there are none left
+	end        context.CancelFunc
+	catchingUp context.Context    // ends when they may move again; nil if none have come from another member
 	stopChecks context.CancelFunc // nil while the client uses the member
 }
 
@@ -44,41 +47,65 @@ func (s *selector) settle(c *call, r *route) {
 	if r.left() || !r.detach() {
 		return // it is being broken off
 	}
-	conn := r.stay.conn
+	w := s.place(c, r.stay.conn)
+	context.AfterFunc(c.ctx, func() { s.unsettle(c) })
+	if time.Since(s.watchesMoved) < catchUpBegins && (w.catchingUp == nil || w.catchingUp.Err() != nil) {
+		ctx, cancel := context.WithTimeout(w.ctx, catchUpLasts)
+		w.catchingUp = ctx
+		s.running.Go(func() {
+			defer cancel()
+			s.awaitGood(ctx, r.stay.conn)
+		})
+	}
+}
+
+// place adds a stream to those that are settled on conn. The caller holds s.mu.
+func (s *selector) place(c *call, conn balancer.SubConn) *settled {
 	w := s.watches[conn]
 	if w == nil {
-		if s.watches == nil {
-			s.watches = map[balancer.SubConn]*settled{}
-		}
 		w = &settled{calls: map[*call]struct{}{}}
+		w.ctx, w.end = context.WithCancel(context.Background())
 		s.watches[conn] = w
 	}
 	w.calls[c] = struct{}{}
-	context.AfterFunc(c.ctx, func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if delete(w.calls, c); len(w.calls) == 0 && s.watches[conn] == w {
-			w.endChecks()
+	return w
+}
+
+func (s *selector) unsettle(c *call) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.strays, c)
+	for conn, w := range s.watches {
+		if delete(w.calls, c); len(w.calls) == 0 {
+			w.end()
 			delete(s.watches, conn)
 		}
-	})
+	}
 }
 
 // leaveWatches is called when the client has moved away from a member. The caller holds s.mu.
-func (s *selector) leaveWatches(conn balancer.SubConn) {
-	w := s.watches[conn]
+func (s *selector) leaveWatches(left *stay) {
+	for c := range s.strays {
+		if id := left.memberID.Load(); id == 0 || id == c.memberID.Load() {
+			delete(s.strays, c)
+			s.place(c, left.conn)
+		}
+	}
+	w := s.watches[left.conn]
 	if w == nil {
 		return
 	}
-	var delay time.Duration
-	if time.Since(s.watchesMoved) < catchUpBegins {
-		delay = catchUpLasts
-	}
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(w.ctx)
 	w.stopChecks = cancel
+	catchingUp := w.catchingUp
 	s.running.Go(func() {
-		retry.Sleep(ctx, delay)
-		s.awaitBad(ctx, conn)
+		if catchingUp != nil {
+			select {
+			case <-catchingUp.Done():
+			case <-ctx.Done():
+			}
+		}
+		s.awaitBad(ctx, left.conn)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if ctx.Err() != nil {
@@ -89,6 +116,17 @@ func (s *selector) leaveWatches(conn balancer.SubConn) {
 			c.cancel(errBrokenOff)
 		}
 	})
+}
+
+// awaitGood returns when conn has answered probes promptly for catchUpBegins, or ctx ends.
+func (s *selector) awaitGood(ctx context.Context, conn balancer.SubConn) {
+	for since := time.Now(); time.Since(since) < catchUpBegins && ctx.Err() == nil; retry.Sleep(ctx, checkEvery) {
+		limited, cancel := context.WithTimeout(ctx, maxOverdue)
+		if !s.probe(limited, conn) {
+			since = time.Now()
+		}
+		cancel()
+	}
 }
 
 // awaitBad returns when the member in use has been much quicker than conn for several seconds, or ctx ends.
@@ -107,12 +145,14 @@ func (s *selector) awaitBad(ctx context.Context, conn balancer.SubConn) {
 }
 
 // dropWatches is called when a connection takes no new requests any more, as after a GOAWAY or a change of the
-// endpoints. Its streams may live on, but no probe can follow them. The caller holds s.mu.
+// endpoints. Its streams may live on as strays, which no probe can follow until the client leaves their member
+// on another connection. The caller holds s.mu.
 func (s *selector) dropWatches(conn balancer.SubConn) {
 	w := s.watches[conn]
-	w.endChecks()
+	w.end()
 	for c := range w.calls {
 		c.unsupervised.Store(true)
+		s.strays[c] = struct{}{}
 	}
 	delete(s.watches, conn)
 }
