@@ -58,16 +58,26 @@ func (l *Lease) Verify(ctx context.Context) error {
 	return ErrSessionExpired
 }
 
-// DoDespiteLoss is [Do] for a request that matters even if the session has given its lease up: the lease may still
-// exist, or other sessions may share the request. It retries until ctx is done or the client is closed.
+// DoDespiteLoss is [Do] for a request that matters even if the session has given its lease up, because the lease
+// may still exist. It retries until ctx is done or the client is closed.
 func DoDespiteLoss[R any](ctx context.Context, l *Lease, send func(context.Context) (R, error)) (R, error) {
+	return DoShared(ctx, l, l.ReportRetry, send)
+}
+
+// DoShared is [DoDespiteLoss] for a request that other sessions may share. It reports retries to onRetry.
+func DoShared[R any](
+	ctx context.Context, l *Lease, onRetry func(context.Context, error), send func(context.Context) (R, error),
+) (R, error) {
 	ctx, cancel := retry.UntilClosed(ctx, l.client)
 	defer cancel()
-	caller := &retry.Caller{Client: l.shared.Conn, FailoverTimeout: l.FailoverTimeout(), OnResponse: l.caller.OnResponse}
-	caller.OnRetry = func(ctx context.Context, err error) {
-		if l.lost.Err() == nil { // no hook is called after Close
-			l.trace.Repeated(ctx, err)
-		}
+	return retry.Call(ctx, &retry.Caller{
+		Client: l.shared.Conn, FailoverTimeout: l.FailoverTimeout(), OnResponse: l.caller.OnResponse, OnRetry: onRetry,
+	}, send)
+}
+
+// ReportRetry calls the hook Repeated, unless the lease is lost, as it is after Close.
+func (l *Lease) ReportRetry(ctx context.Context, err error) {
+	if l.lost.Err() == nil {
+		l.trace.Repeated(ctx, err)
 	}
-	return retry.Call(ctx, caller, send)
 }

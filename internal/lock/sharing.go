@@ -38,7 +38,7 @@ func (p participant) batcher() *batch.Batcher {
 
 // call returns a call that applies the operations if the guards are true.
 func (p participant) call(ops []rawclient.Op, guards ...rawclient.Guard) batch.Call {
-	call := batch.Call{Lease: p.lease(), Prefix: p.prefix, Guards: guards, Ops: ops}
+	call := batch.Call{Lease: p.lease(), Prefix: p.prefix, Guards: guards, Ops: ops, OwnHook: p.sharing == sharesUnseen}
 	if len(ops) == 1 && ops[0].Kind == rawclient.Delete {
 		call.Prefix = ops[0].Key // a leftover may be in another queue
 	}

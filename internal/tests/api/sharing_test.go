@@ -266,3 +266,51 @@ func TestSharing_NoCallFailsForAnother(t *testing.T) {
 		require.Len(t, etcdtest.Keys(t, s.outside, "orders/"), burst/2)
 	})
 }
+
+func TestSharing_EachCallHearsOfARetry(t *testing.T) {
+	type caller struct{}
+	runService(t, func(t *testing.T, s *service) {
+		p := s.unseenProcess()
+		var told [burst]atomic.Bool
+		all := make([]*concurrency.Mutex, burst)
+		for i := range all {
+			trace := &concurrency.Trace{Repeated: func(e concurrency.CallEvent) { told[i].Store(e.Ctx.Value(caller{}) == i) }}
+			all[i] = concurrency.NewMutex(session(t, p.client, concurrency.WithTrace(trace)), fmt.Sprint("orders/", i))
+		}
+		time.AfterFunc(500*time.Microsecond, p.network.Cut)
+		together(burst, func(i int) { assert.NoError(t, all[i].Lock(context.WithValue(t.Context(), caller{}, i))) })
+		require.NotEmpty(t, p.shared())
+		s.Sleep(time.Second)
+		for i := range told {
+			require.True(t, told[i].Load(), "call %d", i)
+		}
+	})
+}
+
+func TestSharing_JoinsOnAFullStoreHideNoLoss(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		own, full := session(t, s.unseenProcess().client), make(chan struct{})
+		calls := etcdtest.Go(func() error {
+			together(2*burst, func(i int) {
+				m := concurrency.NewMutex(own, fmt.Sprint("orders/", i))
+				if i%2 == 0 {
+					<-full
+					assert.ErrorIs(t, m.Lock(t.Context()), rpctypes.ErrNoSpace)
+					return
+				}
+				assert.ErrorIs(t, m.Do(t.Context(), func(context.Context) error { <-full; return nil }), concurrency.ErrKeyDeleted)
+			})
+			return nil
+		})
+		s.Sleep(20 * time.Millisecond)
+		server := s.Server().Etcd()
+		_, err := server.Alarm(t.Context(), &pb.AlarmRequest{
+			Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE, MemberID: uint64(server.MemberID()),
+		})
+		require.NoError(t, err)
+		_, err = s.outside.Delete(t.Context(), "orders/", clientv3.WithPrefix())
+		require.NoError(t, err)
+		close(full)
+		require.NoError(t, calls.Wait(t))
+	})
+}
