@@ -24,6 +24,8 @@ for module; do
 	go mod tidy -C "$module" -diff
 done
 
+scripts/dependencies.sh . adapters
+
 # Only virtual time may be slept through, except in benchmarks. No linter can tell which clock a file uses.
 for file in $(grep -rl --exclude-dir=.build --exclude-dir=bench --include='*_test.go' --exclude='example*' 'time\.Sleep' .); do
 	grep -qE 'synctest|concurrencytest|[vV]irtual|[bB]ubble|eachLock|runService|\*scene|^package compat' "$file" ||
