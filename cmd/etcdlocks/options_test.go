@@ -19,7 +19,10 @@ func TestOptions_Invalid(t *testing.T) {
 		"not defined: -pasword":      {"a", "--pasword=secret"},
 		"endpoints is empty":         {"-endpoints", " , ", "a"},
 		"prefix is missing":          {"-prefix"},
-		"exactly one prefix":         {"-prefix", "-f", "a"},
+		"combined with -f":           {"-prefix", "-f", "a"},
+		"there are no subcommands":   {"get", "--prefix", "a"},
+		"called evict":               {"evict", "845", "a"},
+		"nothing was evicted":        {"unlock", "a"},
 		"exactly one name":           {"-evict", "7", "-prefix", "a"},
 		"TOKEN column":               {"-evict", "0", "a"},
 		"want json":                  {"-w", "protobuf", "a"},
@@ -95,5 +98,13 @@ func TestOptions_FormatFromEnvironment(t *testing.T) {
 		o, err := parse(append(c.args, "a"))
 		require.NoError(t, err, c)
 		require.Equal(t, c.asJSON, o.asJSON, c)
+	}
+}
+
+func TestParse_LockThatIsCalledLikeAnEviction(t *testing.T) {
+	for _, args := range [][]string{{"release"}, {"a", "release"}, {"--", "release", "a"}} {
+		o, err := parse(args)
+		require.NoError(t, err)
+		require.Contains(t, o.names, "release")
 	}
 }
