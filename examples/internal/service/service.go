@@ -29,11 +29,12 @@ const shutdownTimeout = 10 * time.Second
 
 // Env is what a service needs to run.
 type Env struct {
-	Client     *clientv3.Client
-	Listener   net.Listener
-	Identity   string                      // host name and process ID
-	Options    []concurrency.SessionOption // TTL, safety margin, identity, logs and metrics
-	STMOptions []concurrency.STMOption     // logs and metrics
+	Client       *clientv3.Client
+	Listener     net.Listener
+	Identity     string                      // host name and process ID
+	Options      []concurrency.SessionOption // TTL, safety margin, identity, logs and metrics
+	QuietOptions []concurrency.SessionOption // the same without logs
+	STMOptions   []concurrency.STMOption     // logs and metrics
 }
 
 // Main parses the flags and calls run with a context that is canceled by SIGINT or SIGTERM. It exits
@@ -76,18 +77,19 @@ func start(endpoints []string, listen string, run func(context.Context, Env) err
 	defer stop()
 	logs := concurrency.LogTrace(slog.Default())
 	metrics := promlocks.Trace(prometheus.DefaultRegisterer, withoutID)
+	options := []concurrency.SessionOption{
+		concurrency.WithTTL(10),
+		concurrency.WithSafetyMargin(2 * time.Second), // for work to stop before another replica can begin
+		concurrency.WithIdentity(identity),
+		concurrency.WithTrace(metrics),
+	}
 	err = run(ctx, Env{
-		Client:   client,
-		Listener: listener,
-		Identity: identity,
-		Options: []concurrency.SessionOption{
-			concurrency.WithTTL(10),
-			concurrency.WithSafetyMargin(2 * time.Second), // for work to stop before another replica can begin
-			concurrency.WithIdentity(identity),
-			concurrency.WithTrace(logs),
-			concurrency.WithTrace(metrics),
-		},
-		STMOptions: []concurrency.STMOption{concurrency.WithSTMTrace(logs), concurrency.WithSTMTrace(metrics)},
+		Client:       client,
+		Listener:     listener,
+		Identity:     identity,
+		Options:      append(options, concurrency.WithTrace(logs)),
+		QuietOptions: options,
+		STMOptions:   []concurrency.STMOption{concurrency.WithSTMTrace(logs), concurrency.WithSTMTrace(metrics)},
 	})
 	if ctx.Err() != nil && errors.Is(err, context.Canceled) {
 		return nil
