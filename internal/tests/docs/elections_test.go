@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"log/slog"
 	"os"
 	"regexp"
 	"strings"
@@ -42,13 +43,31 @@ func lead(ctx context.Context, e *concurrency.Election, stepDown <-chan struct{}
 	}
 }
 
+func put(ctx context.Context, e *concurrency.Election, key, value string) error {
+	for ctx.Err() == nil {
+		attempt, cancel := context.WithTimeout(ctx, 2*time.Second)
+		resp, err := e.Session().Client().Txn(attempt).If(e.IsLeader()).Then(clientv3.OpPut(key, value)).Commit()
+		cancel()
+		switch {
+		case err != nil:
+			slog.Warn("write failed", "err", err)
+			time.Sleep(200 * time.Millisecond)
+		case resp.Succeeded:
+			return nil
+		default:
+			return concurrency.ErrGuardFailed
+		}
+	}
+	return ctx.Err()
+}
+
 // job is what lead runs. The test sets it.
 var job func(context.Context) error
 
 func TestElectionRecipes_AreOnThePages(t *testing.T) {
 	source, err := os.ReadFile("elections_test.go")
 	require.NoError(t, err)
-	for name, page := range map[string]string{"openSession": "migration.md", "lead": "elections.md"} {
+	for name, page := range map[string]string{"openSession": "migration.md", "lead": "elections.md", "put": "elections.md"} {
 		text, err := os.ReadFile("../../../docs/" + page)
 		require.NoError(t, err)
 		code := regexp.MustCompile(`(?ms)^func ` + name + `\(.*?^}$`).Find(source)
@@ -123,4 +142,21 @@ func TestLead_StepsDownAndSurvivesALoss(t *testing.T) {
 		stop["a"]()
 		require.Equal(t, context.Canceled, replicas["a"].Wait(t))
 	})
+}
+
+func TestPut_KeepsALeaderThroughStalls(t *testing.T) {
+	for stall, wantTerms := range map[time.Duration]int{4 * time.Second: 1, time.Minute: 2} {
+		concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+			client, network := etcd.Client()
+			terms := 0
+			require.NoError(t, concurrency.RunLeader(t.Context(), client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {
+				if terms++; terms == 1 {
+					network.Stall(stall)
+				}
+				return put(ctx, e, "key", "value")
+			}, concurrency.WithTTL(10), concurrency.WithSafetyMargin(2*time.Second)))
+			require.Equal(t, wantTerms, terms)
+			require.Len(t, etcdtest.Keys(t, client, "key"), 1)
+		})
+	}
 }

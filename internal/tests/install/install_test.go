@@ -43,11 +43,9 @@ func TestInstall(t *testing.T) {
 			dir := t.TempDir()
 			require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(source), 0o600))
 			m.run(t, dir, "go mod init try")
+			// As in the guide, the program imports the adapters before the first step.
+			require.NoError(t, os.WriteFile(filepath.Join(dir, "adapter.go"), []byte(importsAdapter), 0o600))
 			for _, block := range m.commands(t, section) {
-				if strings.Contains(block.script, "/adapters") {
-					m.run(t, dir, "go build .") // the steps so far are enough without the adapters
-					require.NoError(t, os.WriteFile(filepath.Join(dir, "adapter.go"), []byte(importsAdapter), 0o600))
-				}
 				if block.inCheckout {
 					m.run(t, m.checkout, block.script)
 				} else {
@@ -57,6 +55,7 @@ func TestInstall(t *testing.T) {
 			before := revision(t, server)
 			m.run(t, dir, "go run .")
 			require.Greater(t, revision(t, server), before, "the program has used the server")
+			m.run(t, dir, "rm adapter.go && go mod tidy && go build . && ! go list -m all | grep 'concurrency/adapters '")
 			m.run(t, dir, "go env GOPRIVATE | grep "+private+" && go env GONOSUMDB | grep "+private)
 		})
 	}
