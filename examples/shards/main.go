@@ -4,6 +4,8 @@
 // Locks alone don't balance: the first replica that asks would get all shards. So each replica lists the others,
 // works out which shards are its own, and asks only for those. The locks keep two workers of a shard apart
 // while the replicas disagree.
+//
+// The locks are held for long on purpose, so add {name!~"locks/(shards|replicas)"} to the alert LockHeldTooLong.
 package main
 
 import (

@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/adapters/promlocks"
@@ -57,6 +58,8 @@ func start(endpoints []string, listen string, run func(context.Context, Env) err
 		// Replace a connection that has died silently.
 		DialKeepAliveTime:    10 * time.Second,
 		DialKeepAliveTimeout: 5 * time.Second,
+		// The client would log each request that fails in an outage.
+		Logger: zap.NewNop(),
 	})
 	if err != nil {
 		return err
