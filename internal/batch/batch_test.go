@@ -299,3 +299,29 @@ func TestBatcher_LearnsTheLimit(t *testing.T) {
 		require.Len(t, f.requests, 5)
 	})
 }
+
+func TestBatcher_DeletionBesideAPutOnAFullStore(t *testing.T) {
+	for name, givesUp := range map[string]bool{"AbsentKeyRemovesTheDoubt": false, "KeyMayHaveBeenCleanedUp": true} {
+		t.Run(name, func(t *testing.T) {
+			runBusy(t, func(t *testing.T, f *fixture) {
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
+				f.refuse = func(keys []string) error {
+					if slices.Contains(keys, "put/") {
+						return rpctypes.ErrGRPCNoSpace
+					}
+					return nil
+				}
+				put := f.start(ctx, f.put("put/"))
+				deletion := f.start(t.Context(), Call{Lease: f.lease, Prefix: "old/", Ops: []rawclient.Op{{Kind: rawclient.Delete, Key: "old/"}}})
+				if givesUp {
+					time.AfterFunc(time.Second/2, cancel)
+				}
+				require.Error(t, (<-put).Err)
+				r := <-deletion
+				require.NoError(t, r.Err)
+				require.Equal(t, givesUp, r.Uncertain)
+			})
+		})
+	}
+}
