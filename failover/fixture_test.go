@@ -47,7 +47,7 @@ func inVirtualTime(t *testing.T, test func(*testing.T, *cluster), opts ...grpc.S
 		c := &cluster{t: b.T(), etcd: b.Server().Etcd(), warnings: warnings, logger: zap.New(core)}
 		c.direct, _ = b.Client("direct")
 		for i := range 3 {
-			m := &member{endpoint: fmt.Sprintf("member%d:2379", i), changed: make(chan struct{})}
+			m := &member{id: uint64(i + 1), endpoint: fmt.Sprintf("member%d:2379", i), changed: make(chan struct{})}
 			m.start(c.etcd, opts...)
 			c.t.Cleanup(func() { m.server.Stop() })
 			c.members = append(c.members, m)
@@ -145,6 +145,7 @@ func only(f fault, kinds ...string) fault {
 var frozen = slow(forever)
 
 type member struct {
+	id        uint64
 	endpoint  string
 	server    *grpc.Server
 	elections atomic.Uint64 // added to the term in responses
@@ -212,6 +213,8 @@ func (m *member) hold(ctx context.Context, kind string) error {
 	}
 }
 
+type response interface{ GetHeader() *pb.ResponseHeader }
+
 func (m *member) serveRequest(ctx context.Context, req any, info *grpc.UnaryServerInfo, serve grpc.UnaryHandler) (any, error) {
 	kind := path.Base(info.FullMethod)
 	switch req := req.(type) {
@@ -234,7 +237,8 @@ func (m *member) serveRequest(ctx context.Context, req any, info *grpc.UnaryServ
 	}
 	resp, err := serve(ctx, req)
 	if err == nil {
-		resp.(interface{ GetHeader() *pb.ResponseHeader }).GetHeader().RaftTerm += m.elections.Load()
+		header := resp.(response).GetHeader()
+		header.MemberId, header.RaftTerm = m.id, header.RaftTerm+m.elections.Load()
 	}
 	return resp, err
 }
@@ -262,6 +266,9 @@ func (s heldStream) RecvMsg(msg any) error {
 func (s heldStream) SendMsg(msg any) error {
 	if err := s.member.hold(s.Context(), s.kind+" response"); err != nil {
 		return err
+	}
+	if header := msg.(response).GetHeader(); header != nil {
+		header.MemberId = s.member.id
 	}
 	return s.ServerStream.SendMsg(msg)
 }

@@ -242,9 +242,35 @@ func TestWatch_LeavesABadMemberThatHasGotAnotherName(t *testing.T) {
 		time.Sleep(time.Second)
 		client.SetEndpoints(endpoints(c.members...)...)
 		time.Sleep(time.Second)
-		require.Same(t, bad, c.inUse(client))
 		bad.set(frozen)
 		within(t, moveTime, get(client))
+		requireEvent(t, c.direct, events, watchMoveTime)
+	})
+}
+
+func TestWatch_OnAnOldConnectionIgnoresTheFaultsOfOtherMembers(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client(knowing(c.members[0]))
+		events := watch(t, client)
+		compact(t, c.direct)
+		client.SetEndpoints(c.members[1].endpoint)
+		time.Sleep(time.Second)
+		client.SetEndpoints(endpoints(c.members...)...)
+		time.Sleep(time.Second)
+		c.members[1].set(frozen)
+		within(t, moveTime, get(client))
+		time.Sleep(time.Minute)
+		requireEvent(t, c.direct, events, moveTime)
+	})
+}
+
+func TestWatch_LeavesABadMemberWhoseEndpointIsRemoved(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client()
+		events, bad := watch(t, client), c.inUse(client)
+		bad.set(frozen)
+		within(t, moveTime, get(client))
+		client.SetEndpoints(endpoints(c.except(bad)...)...)
 		requireEvent(t, c.direct, events, watchMoveTime)
 	})
 }

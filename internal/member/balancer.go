@@ -20,7 +20,7 @@ func (builder) Name() string { return balancerName }
 
 func (builder) Build(cc balancer.ClientConn, opts balancer.BuildOptions) balancer.Balancer {
 	s := &selector{watches: map[balancer.SubConn]*settled{}, strays: map[*call]struct{}{}}
-	s.probe, s.readTerm = s.sendProbe, s.sendEmptyTxn
+	s.probe, s.readHeader = s.sendProbe, s.sendEmptyTxn
 	return &connections{base.NewBalancerBuilder(balancerName, picker{s}, base.Config{}).Build(cc, opts), s}
 }
 

@@ -30,7 +30,8 @@ func txnHasRange(txn *pb.TxnRequest) bool {
 
 func opHasRange(op *pb.RequestOp) bool {
 	if read := op.GetRequestRange(); read != nil {
-		return len(read.RangeEnd) > 0 && read.Limit != 1 // upstream's Mutex reads the first key of its queue
+		readsHolder := read.Limit == 1 && read.SortTarget == pb.RangeRequest_CREATE // as upstream's Mutex does
+		return len(read.RangeEnd) > 0 && !readsHolder
 	}
 	return len(op.GetRequestDeleteRange().GetRangeEnd()) > 0 || txnHasRange(op.GetRequestTxn())
 }

@@ -38,7 +38,8 @@ func (s *selector) invoke(ctx context.Context, conn balancer.SubConn, method str
 	direct, release := conn.GetOrBuildProducer(connOf{})
 	defer release()
 	err := direct.(grpc.ClientConnInterface).Invoke(ctx, method, req, resp)
-	if conn == s.current.Load().conn {
+	if st := s.current.Load(); conn == st.conn {
+		st.memberID.CompareAndSwap(0, resp.GetHeader().GetMemberId())
 		s.inFlight.observe(resp.GetHeader())
 	}
 	return err

@@ -36,8 +36,8 @@ func notAvoided(members []member) []member {
 
 // A selector chooses the member that a client uses.
 type selector struct {
-	probe    prober
-	readTerm func(context.Context, balancer.SubConn) // and passes it to inFlight
+	probe      prober
+	readHeader func(context.Context, balancer.SubConn) // for the term and the ID of the member in use
 
 	current  atomic.Pointer[stay] // nil before the first connection
 	inFlight inFlight
@@ -110,6 +110,9 @@ func (s *selector) restart() {
 	var ctx context.Context
 	ctx, s.stop = context.WithCancel(context.Background())
 	s.running.Go(func() { s.supervise(ctx, st, others) })
+	if len(s.strays) > 0 && st.memberID.Load() == 0 {
+		s.running.Go(func() { s.readHeader(ctx, st.conn) })
+	}
 }
 
 // supervise compares the member of st with the others whenever it is suspected, until the client moves or
@@ -147,7 +150,7 @@ func (s *selector) rest(ctx context.Context, st *stay, took time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, min(max(4*took, minRest), maxRest))
 	defer cancel()
 	if took > headStart { // the probe may have waited for an election
-		s.readTerm(ctx, st.conn)
+		s.readHeader(ctx, st.conn)
 	}
 	for ctx.Err() == nil && time.Since(began) < max(4*time.Duration(st.usual.Load()), minRest) {
 		retry.Sleep(ctx, minRest)

@@ -2,6 +2,7 @@ package member
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/balancer"
@@ -31,6 +32,13 @@ type settled struct {
 	end        context.CancelFunc
 	catchingUp context.Context    // ends when they may move again; nil if none have come from another member
 	stopChecks context.CancelFunc // nil while the client uses the member
+	recovered  atomic.Bool        // the member has won its latest comparison since the client left it
+}
+
+func (w *settled) breakOff() {
+	for c := range w.calls {
+		c.cancel(errBrokenOff)
+	}
 }
 
 func (w *settled) endChecks() {
@@ -86,7 +94,7 @@ func (s *selector) unsettle(c *call) {
 // leaveWatches is called when the client has moved away from a member. The caller holds s.mu.
 func (s *selector) leaveWatches(left *stay) {
 	for c := range s.strays {
-		if id := left.memberID.Load(); id == 0 || id == c.memberID.Load() {
+		if c.memberID.Load() == left.memberID.Load() {
 			delete(s.strays, c)
 			s.place(c, left.conn)
 		}
@@ -97,6 +105,7 @@ func (s *selector) leaveWatches(left *stay) {
 	}
 	ctx, cancel := context.WithCancel(w.ctx)
 	w.stopChecks = cancel
+	w.recovered.Store(false)
 	catchingUp := w.catchingUp
 	s.running.Go(func() {
 		if catchingUp != nil {
@@ -105,16 +114,14 @@ func (s *selector) leaveWatches(left *stay) {
 			case <-ctx.Done():
 			}
 		}
-		s.awaitBad(ctx, left.conn)
+		s.awaitBad(ctx, left.conn, &w.recovered)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if ctx.Err() != nil {
 			return
 		}
 		s.watchesMoved = time.Now()
-		for c := range w.calls {
-			c.cancel(errBrokenOff)
-		}
+		w.breakOff()
 	})
 }
 
@@ -130,11 +137,12 @@ func (s *selector) awaitGood(ctx context.Context, conn balancer.SubConn) {
 }
 
 // awaitBad returns when the member in use has been much quicker than conn for several seconds, or ctx ends.
-func (s *selector) awaitBad(ctx context.Context, conn balancer.SubConn) {
+func (s *selector) awaitBad(ctx context.Context, conn balancer.SubConn, recovered *atomic.Bool) {
 	for losses := 0; losses < maxLosses && ctx.Err() == nil; {
 		limited, cancel := context.WithTimeout(ctx, probeTimeout) // the client may move on meanwhile
 		_, lost := s.probe.quickerThan(limited, conn, []member{{conn: s.current.Load().conn}})
-		if cancel(); lost {
+		cancel()
+		if recovered.Store(!lost); lost {
 			losses++
 			retry.Sleep(ctx, recheckAfter)
 		} else {
@@ -149,6 +157,9 @@ func (s *selector) awaitBad(ctx context.Context, conn balancer.SubConn) {
 // on another connection. The caller holds s.mu.
 func (s *selector) dropWatches(conn balancer.SubConn) {
 	w := s.watches[conn]
+	if w.stopChecks != nil && !w.recovered.Load() {
+		w.breakOff()
+	}
 	w.end()
 	for c := range w.calls {
 		c.unsupervised.Store(true)
