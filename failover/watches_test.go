@@ -240,9 +240,9 @@ func TestWatch_LeavesABadMemberThatHasGotAnotherName(t *testing.T) {
 		bad.endpoint = "renamed:2379"
 		client.SetEndpoints(bad.endpoint)
 		time.Sleep(time.Second)
+		bad.set(frozen)
 		client.SetEndpoints(endpoints(c.members...)...)
 		time.Sleep(time.Second)
-		bad.set(frozen)
 		within(t, moveTime, get(client))
 		requireEvent(t, c.direct, events, watchMoveTime)
 	})

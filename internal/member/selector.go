@@ -102,16 +102,18 @@ func (s *selector) restart() {
 	if s.stop != nil {
 		s.stop()
 	}
-	if len(s.members) < 2 {
-		return // a suspicion is kept until there is a choice
+	if len(s.members) == 0 {
+		return
 	}
 	st := s.current.Load()
-	others := slices.DeleteFunc(slices.Clone(s.members), func(m member) bool { return m.conn == st.conn })
 	var ctx context.Context
 	ctx, s.stop = context.WithCancel(context.Background())
-	s.running.Go(func() { s.supervise(ctx, st, others) })
 	if len(s.strays) > 0 && st.memberID.Load() == 0 {
 		s.running.Go(func() { s.readHeader(ctx, st.conn) })
+	}
+	others := slices.DeleteFunc(slices.Clone(s.members), func(m member) bool { return m.conn == st.conn })
+	if len(others) > 0 { // a suspicion is kept until there is a choice
+		s.running.Go(func() { s.supervise(ctx, st, others) })
 	}
 }
 

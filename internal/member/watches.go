@@ -32,10 +32,12 @@ type settled struct {
 	end        context.CancelFunc
 	catchingUp context.Context    // ends when they may move again; nil if none have come from another member
 	stopChecks context.CancelFunc // nil while the client uses the member
-	recovered  atomic.Bool        // the member has won its latest comparison since the client left it
+	recovered  atomic.Bool        // the member has answered its latest probe in time since the client left it
 }
 
-func (w *settled) breakOff() {
+// moveWatches breaks the streams off. The caller holds s.mu.
+func (s *selector) moveWatches(w *settled) {
+	s.watchesMoved = time.Now()
 	for c := range w.calls {
 		c.cancel(errBrokenOff)
 	}
@@ -62,7 +64,7 @@ func (s *selector) settle(c *call, r *route) {
 		w.catchingUp = ctx
 		s.running.Go(func() {
 			defer cancel()
-			s.awaitGood(ctx, r.stay.conn)
+			s.awaitGood(ctx, r.stay.conn, &w.recovered)
 		})
 	}
 }
@@ -120,16 +122,16 @@ func (s *selector) leaveWatches(left *stay) {
 		if ctx.Err() != nil {
 			return
 		}
-		s.watchesMoved = time.Now()
-		w.breakOff()
+		s.moveWatches(w)
 	})
 }
 
 // awaitGood returns when conn has answered probes promptly for catchUpBegins, or ctx ends.
-func (s *selector) awaitGood(ctx context.Context, conn balancer.SubConn) {
+func (s *selector) awaitGood(ctx context.Context, conn balancer.SubConn, recovered *atomic.Bool) {
 	for since := time.Now(); time.Since(since) < catchUpBegins && ctx.Err() == nil; retry.Sleep(ctx, checkEvery) {
 		limited, cancel := context.WithTimeout(ctx, maxOverdue)
-		if !s.probe(limited, conn) {
+		answered := s.probe(limited, conn)
+		if recovered.Store(answered); !answered {
 			since = time.Now()
 		}
 		cancel()
@@ -141,8 +143,8 @@ func (s *selector) awaitBad(ctx context.Context, conn balancer.SubConn, recovere
 	for losses := 0; losses < maxLosses && ctx.Err() == nil; {
 		limited, cancel := context.WithTimeout(ctx, probeTimeout) // the client may move on meanwhile
 		_, lost := s.probe.quickerThan(limited, conn, []member{{conn: s.current.Load().conn}})
-		cancel()
-		if recovered.Store(!lost); lost {
+		recovered.Store(!lost && limited.Err() == nil)
+		if cancel(); lost {
 			losses++
 			retry.Sleep(ctx, recheckAfter)
 		} else {
@@ -158,7 +160,7 @@ func (s *selector) awaitBad(ctx context.Context, conn balancer.SubConn, recovere
 func (s *selector) dropWatches(conn balancer.SubConn) {
 	w := s.watches[conn]
 	if w.stopChecks != nil && !w.recovered.Load() {
-		w.breakOff()
+		s.moveWatches(w)
 	}
 	w.end()
 	for c := range w.calls {
