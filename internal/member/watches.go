@@ -59,7 +59,8 @@ func (s *selector) settle(c *call, r *route) {
 	}
 	w := s.place(c, r.stay.conn)
 	context.AfterFunc(c.ctx, func() { s.unsettle(c) })
-	if time.Since(s.watchesMoved) < catchUpBegins && (w.catchingUp == nil || w.catchingUp.Err() != nil) {
+	connected := s.index(r.stay.conn) >= 0 // or nothing would end the probes
+	if connected && time.Since(s.watchesMoved) < catchUpBegins && (w.catchingUp == nil || w.catchingUp.Err() != nil) {
 		ctx, cancel := context.WithTimeout(w.ctx, catchUpLasts)
 		w.catchingUp = ctx
 		s.running.Go(func() {
