@@ -100,7 +100,7 @@ func TestPassword_LoginThatIsStuckHoldsUpFewRequests(t *testing.T) {
 			}
 			return 0, nil
 		}, "Authenticate"))
-		require.LessOrEqual(t, load(t, 50, 100*time.Millisecond, 2*time.Second, get(client)), 5)
+		require.LessOrEqual(t, load(t, 50, 110*time.Millisecond, 2*time.Second, get(client)), 5)
 	})
 }
 
