@@ -6,7 +6,11 @@ cd "$(dirname "$0")/.."
 
 rm -rf .build/newest && git clone -q . .build/newest
 for module; do
-	go get -C ".build/newest/$module" -u -t ./...
-	go mod tidy -C ".build/newest/$module"
+	dir=.build/newest/$module
+	go mod tidy -C "$dir" # follows the modules before it
+	# With ./..., the go command would look for newer versions of our own modules, which no proxy has.
+	go get -C "$dir" -u $(go list -C "$dir" -test -f '{{join .Imports "\n"}}' ./... |
+		cut -d' ' -f1 | grep -E '^[^/]+\.[^/]+/' | grep -v ^example.com/ | sort -u)
+	go mod tidy -C "$dir"
 done
 make -C .build/newest test MODULES="$*"
