@@ -34,6 +34,14 @@
 // The default run takes about seven minutes. This one takes ten seconds:
 //
 //	go run ./internal/tools/drill -events frozen -loads busy -length 5s
+//
+// # Pages
+//
+// With -page, the results also replace what stands between these comments. Without the names of events,
+// that is the whole report. With them, it is a table of their failed calls under the first load.
+//
+//	<!-- drill [EVENT...] -->
+//	<!-- end -->
 package main
 
 import (
@@ -59,6 +67,7 @@ type options struct {
 	length   time.Duration
 	reads    float64
 	verbose  bool
+	pages    []string
 }
 
 func main() {
@@ -90,7 +99,11 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 		rows = append(rows, measured...)
 	}
 	printReport(out, o, rows)
-	return checkExclusion(rows)
+	err = checkExclusion(rows)
+	for _, path := range o.pages {
+		err = errors.Join(err, updatePage(path, o, rows))
+	}
+	return err
 }
 
 func parse(args []string) (options, error) {
@@ -102,6 +115,11 @@ func parse(args []string) (options, error) {
 	f.DurationVar(&o.length, "length", 12*time.Second, "how long each event lasts; no lease expires in much less than the TTL of 10s")
 	f.Float64Var(&o.reads, "reads", 20, "how many reads of its own a service makes a second")
 	f.BoolVar(&o.verbose, "v", false, "log the errors, and when their calls began")
+	f.Func("page", "a Markdown `file` whose results to replace; may be repeated", func(path string) error {
+		o.pages = append(o.pages, path)
+		_, err := os.Stat(path)
+		return err
+	})
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}

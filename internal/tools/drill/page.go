@@ -1,0 +1,59 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+var block = regexp.MustCompile(`(?s)(<!-- drill ([^\n]*)-->\n).*?(<!-- end -->)`)
+
+// updatePage regenerates the blocks of a page. It leaves the page alone if one of them can't be filled.
+func updatePage(path string, o options, rows []row) error {
+	old, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	page := block.ReplaceAllStringFunc(string(old), func(text string) string {
+		m := block.FindStringSubmatch(text)
+		begin, names, end := m[1], strings.Fields(m[2]), m[3]
+		var content strings.Builder
+		if len(names) == 0 {
+			printReport(&content, o, rows)
+		} else {
+			err = errors.Join(err, printSummary(&content, names, o, rows))
+		}
+		return begin + "\n" + content.String() + "\n" + end
+	})
+	if err != nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	return os.WriteFile(path, []byte(page), 0o600)
+}
+
+// printSummary writes how many calls of the first load failed in the named events.
+func printSummary(out io.Writer, names []string, o options, rows []row) error {
+	for i, name := range names {
+		ofEvent := slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.event.name != name || r.load != o.loads[0] })
+		if len(ofEvent) == 0 {
+			return fmt.Errorf("no results for the event %q", name)
+		}
+		if i == 0 {
+			fmt.Fprintf(out, "| failed calls of %d |", len(ofEvent[0].latencies))
+			for _, r := range ofEvent {
+				fmt.Fprintf(out, " %s |", r.subject.title)
+			}
+			fmt.Fprintf(out, "\n|---|%s\n", strings.Repeat("--:|", len(ofEvent)))
+		}
+		fmt.Fprintf(out, "| %s |", ofEvent[0].event.title)
+		for _, r := range ofEvent {
+			fmt.Fprintf(out, " %d |", r.failedAcquisitions+r.failedWork)
+		}
+		fmt.Fprintln(out)
+	}
+	return nil
+}

@@ -1,0 +1,56 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestUpdatePage(t *testing.T) {
+	o := options{loads: loads}
+	storm := event{name: "storm", title: "A storm"}
+	var failing, calm record
+	failing.add(call{err: errGuard})
+	failing.add(call{acquired: true, err: errGuard})
+	failing.add(call{acquired: true})
+	for range 3 {
+		calm.add(call{acquired: true})
+	}
+	rows := []row{
+		{event: storm, load: loads[0], subject: subject{title: "a hut"}, result: failing.snapshot()},
+		{event: storm, load: loads[0], subject: subject{title: "a house"}, result: calm.snapshot()},
+		{event: storm, load: loads[1], subject: subject{title: "a hut"}, result: calm.snapshot()},
+	}
+	update := func(page string) (string, error) {
+		path := filepath.Join(t.TempDir(), "page.md")
+		require.NoError(t, os.WriteFile(path, []byte(page), 0o600))
+		updateErr := updatePage(path, o, rows)
+		updated, err := os.ReadFile(path)
+		require.NoError(t, err)
+		return string(updated), updateErr
+	}
+
+	const foreign = "<!-- table Call ops/s -->\nkept\n<!-- end -->\n"
+	page, err := update(foreign + "<!-- drill storm -->\nold\n<!-- end -->\n" + foreign)
+	require.NoError(t, err)
+	require.Equal(t, foreign+`<!-- drill storm -->
+
+| failed calls of 3 | a hut | a house |
+|---|--:|--:|
+| A storm | 2 | 0 |
+
+<!-- end -->
+`+foreign, page)
+
+	page, err = update("<!-- drill -->\nold\n<!-- end -->\n")
+	require.NoError(t, err)
+	require.Equal(t, 2, strings.Count(page, "| A storm | a hut | 3 |"), "a table for each load")
+
+	const unknown = "<!-- drill storm flood -->\nold\n<!-- end -->\n"
+	page, err = update(unknown)
+	require.ErrorContains(t, err, `no results for the event "flood"`)
+	require.Equal(t, unknown, page)
+}
