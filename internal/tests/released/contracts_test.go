@@ -25,7 +25,10 @@ type correction struct {
 	Because string
 }
 
-// TestContracts runs the contract tests of each release, unchanged, against the current library. They
+// An adaptation replaces the only occurrence of a text in a file of the contract tests.
+type adaptation struct{ File, Old, New, Because string }
+
+// TestContracts runs the contract tests of each release against the current library. They
 // notice changes of behavior, which a comparison of signatures can't see.
 func TestContracts(t *testing.T) {
 	root, releases := load(t)
@@ -34,6 +37,9 @@ func TestContracts(t *testing.T) {
 		t.Run(r.Version, func(t *testing.T) {
 			r.checkOut(t)
 			r.replaceLibrary(t)
+			for _, a := range r.Adapted {
+				a.apply(t, filepath.Join(r.dir, r.Contract))
+			}
 			if r.Obsolete.Tests != "" {
 				t.Logf("%s is not run: %s", r.Obsolete.Tests, r.Obsolete.Because)
 			}
@@ -52,6 +58,16 @@ func TestContracts(t *testing.T) {
 			}
 		})
 	}
+}
+
+func (a adaptation) apply(t *testing.T, dir string) {
+	require.NotEmpty(t, a.Because, "no reason for %q", a.New)
+	path := filepath.Join(dir, a.File)
+	text, err := os.ReadFile(path)
+	require.NoError(t, err)
+	require.Equal(t, 1, strings.Count(string(text), a.Old), "%q in %s", a.Old, a.File)
+	require.NoError(t, os.WriteFile(path, []byte(strings.Replace(string(text), a.Old, a.New, 1)), 0o600))
+	t.Logf("%s has %q instead of %q: %s", a.File, a.New, a.Old, a.Because)
 }
 
 // replaceLibrary replaces the public packages and their internal dependencies with the current ones. The

@@ -42,6 +42,7 @@ type release struct {
 
 	Contract  string       // the folder of the contract tests
 	Corrected []correction // the contract tests that pin a wrong result
+	Adapted   []adaptation // what their helpers assume about the package, although no program can rely on it
 	// Obsolete contract tests are not run, because they would use up the time limit.
 	// Tests is a pattern for go test -skip.
 	Obsolete struct{ Tests, Because string }
