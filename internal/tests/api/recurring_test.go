@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
@@ -113,9 +114,20 @@ func TestKeys_OfAnotherClientOnTheLeaseStay(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		lease := s.current().Lease()
 		permit := concurrency.NewSemaphore(session(t, s.outside, concurrency.WithLease(lease)), "lock", 1)
+		requireStays := func(key string) {
+			err := s.Do(t.Context(), "lock", noWork, concurrency.Permits(1), concurrency.MaxWait(time.Second))
+			requireNotAcquired(t, err, concurrency.ErrLocked)
+			require.Equal(t, key, string(etcdtest.Keys(t, s.outside, "lock/")[0].Key))
+		}
 		require.NoError(t, permit.Acquire(t.Context()))
-		requireNotAcquired(t, s.Do(t.Context(), "lock", noWork, concurrency.Permits(1), concurrency.MaxWait(time.Second)), concurrency.ErrLocked)
-		require.Equal(t, permit.Key(), string(etcdtest.Keys(t, s.outside, "lock/")[0].Key))
+		key := permit.Key()
+		requireStays(key)
+
+		// If that client is in another process, this one knows nothing about the key but its suffix.
+		require.NoError(t, permit.Release(t.Context()))
+		_, err := s.outside.Put(t.Context(), key, "", clientv3.WithLease(lease))
+		require.NoError(t, err)
+		requireStays(key)
 	})
 }
 
