@@ -317,9 +317,9 @@ func (n *Network) Invoke(
 	n.mu.Unlock()
 	// The request goes its way on its own: it may outlive its caller.
 	message := proto.Clone(req.(proto.Message))
-	n.bubble.calls.Go(func() { n.carry(ctx, name, message, pass, p, due, back) })
+	n.bubble.spawn(func() { n.carry(ctx, name, message, pass, p, due, back) })
 	if pass.told != nil {
-		n.bubble.calls.Go(func() {
+		n.bubble.spawn(func() {
 			n.travel(p.link, n.after(back))
 			p.answer(nil, pass.told)
 		})

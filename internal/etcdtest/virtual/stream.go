@@ -144,8 +144,9 @@ func (n *Network) NewStream(
 	s.call, s.link = n.begin(s.kind)
 	n.open = append(n.open, s)
 	n.mu.Unlock()
-	n.bubble.calls.Go(s.carry)
-	n.bubble.calls.Go(s.watch)
+	if !n.bubble.spawn(s.carry, s.watch) {
+		return nil, errCut
+	}
 	return clientStream{s}, nil
 }
 
