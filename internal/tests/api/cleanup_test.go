@@ -56,6 +56,26 @@ func TestCleanup_LateJoinAfterTTL(t *testing.T) {
 	})
 }
 
+// Each eviction has the key read once more, which must not use up the reads for the late join.
+func TestCleanup_LateJoinAfterEvictions(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		kv := l.delayJoin(nil)
+		begin := time.Now()
+		giveUp(t, l, kv)
+		for range 20 {
+			require.NoError(t, l.mutex.Lock(t.Context()))
+			_, err := l.outside.Delete(t.Context(), l.mutex.Key())
+			require.NoError(t, err)
+			require.NoError(t, l.mutex.Unlock(t.Context()))
+			time.Sleep(time.Second)
+		}
+		require.True(t, kv.land(t).Succeeded)
+		time.Sleep(2 * time.Since(begin))
+		require.Empty(t, l.sessionKeys(t))
+	})
+}
+
 func TestCleanup_LateJoinOnInheritedLease(t *testing.T) {
 	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
