@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-var block = regexp.MustCompile(`(?s)(<!-- drill ([^\n]*)-->\n).*?(<!-- end -->)`)
+var block = regexp.MustCompile(`(?s)(<!-- drill ([^\n]*)-->\n)(.*?)(<!-- end -->)`)
 
 // updatePage regenerates the blocks of a page. It leaves the page alone if one of them can't be filled.
 func updatePage(path string, o options, rows []row) error {
@@ -20,11 +20,14 @@ func updatePage(path string, o options, rows []row) error {
 	}
 	page := block.ReplaceAllStringFunc(string(old), func(text string) string {
 		m := block.FindStringSubmatch(text)
-		begin, names, end := m[1], strings.Fields(m[2]), m[3]
+		begin, names, former, end := m[1], strings.Fields(m[2]), m[3], m[4]
 		var content strings.Builder
-		if len(names) == 0 {
+		switch {
+		case strings.Contains(former, "<!--"):
+			err = errors.Join(err, fmt.Errorf("%s has no end of its own", strings.TrimSpace(begin)))
+		case len(names) == 0:
 			printReport(&content, o, rows)
-		} else {
+		default:
 			err = errors.Join(err, printSummary(&content, names, o, rows))
 		}
 		return begin + "\n" + content.String() + "\n" + end

@@ -49,8 +49,12 @@ func TestUpdatePage(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, 2, strings.Count(page, "| A storm | a hut | 3 |"), "a table for each load")
 
-	const unknown = "<!-- drill storm flood -->\nold\n<!-- end -->\n"
-	page, err = update(unknown)
-	require.ErrorContains(t, err, `no results for the event "flood"`)
-	require.Equal(t, unknown, page)
+	for broken, want := range map[string]string{
+		"<!-- drill storm flood -->\nold\n<!-- end -->\n": `no results for the event "flood"`,
+		"<!-- drill storm -->\nold\n" + foreign:           "has no end",
+	} {
+		page, err = update(broken)
+		require.ErrorContains(t, err, want)
+		require.Equal(t, broken, page)
+	}
 }
