@@ -93,14 +93,19 @@ func TestPlaces_OutliveTheirCalls(t *testing.T) {
 
 // Metrics tell a wait that has timed out from a try by its Waiting event.
 func TestPlaces_LateResponseCountsAsAWait(t *testing.T) {
-	r := &record{}
-	runService(t, func(t *testing.T, s *service) {
-		held := mustAcquire(t, s.process("other").Locks, "lock")
-		s.current()
-		s.network.Stall(1500 * time.Millisecond)
-		requireNotAcquired(t, s.Do(t.Context(), "lock", noWork, concurrency.MaxWait(time.Second)), concurrency.ErrLocked)
-		require.Equal(t, held.Key(), r.one(t, "Waiting").line.Ahead)
-	}, r.option())
+	t.Parallel()
+	for range 10 { // the call may give up before or after its place has begun to wait
+		t.Run("", func(t *testing.T) {
+			r := &record{}
+			runService(t, func(t *testing.T, s *service) {
+				held := mustAcquire(t, s.process("other").Locks, "lock")
+				s.current()
+				s.network.Stall(1500 * time.Millisecond)
+				requireNotAcquired(t, s.Do(t.Context(), "lock", noWork, concurrency.MaxWait(time.Second)), concurrency.ErrLocked)
+				require.Equal(t, held.Key(), r.one(t, "Waiting").line.Ahead)
+			}, r.option())
+		})
+	}
 }
 
 func TestPlaces_CallsAreServedInOrder(t *testing.T) {
