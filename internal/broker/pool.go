@@ -65,14 +65,14 @@ func newPool(client *v3.Client, c lease.Config, identity string, invalid error, 
 // run opens one main session after the other, until the pool is closed.
 func (p *pool) run() {
 	defer close(p.done)
-	defer context.AfterFunc(p.client.Ctx(), p.cancel)()
+	defer context.AfterFunc(p.shared.Conn.Ctx(), p.cancel)()
 	defer p.running.Wait()
 	var last *session
 	for pause := time.Duration(0); p.closed() == nil; retry.Sleep(p.ctx, retry.Jitter(pause)) {
 		pause = min(2*pause+10*time.Millisecond, maxReopenPause)
 		s, err := p.open()
 		if err != nil {
-			p.setMain(nil, err, !retry.Transient(err))
+			p.setMain(nil, err, !p.shared.Conn.Retriable(err))
 			continue
 		}
 		// The lost session is closed only now, because now a server is known to respond.
@@ -118,7 +118,7 @@ func (p *pool) retire(s *session) error {
 	defer p.group.Remove(s.Session)
 	l := s.Lease()
 	if s.lent.Load() && context.Cause(l.Ctx()) == lease.ErrDeadline {
-		retry.Sleep(p.client.Ctx(), time.Until(l.Deadline())+p.config.Margin)
+		retry.Sleep(p.shared.Conn.Ctx(), time.Until(l.Deadline())+p.config.Margin)
 	}
 	return l.Close(context.Background(), 0)
 }
@@ -177,7 +177,7 @@ func (p *pool) closed() error {
 	switch {
 	case p.invalid != nil:
 		return p.invalid
-	case p.client.Ctx().Err() != nil:
+	case p.shared.Conn.Closed():
 		return fmt.Errorf("%w: %w", ErrClosed, lease.ErrClientClosed)
 	case p.ctx.Err() != nil:
 		return ErrClosed
@@ -199,7 +199,7 @@ func (p *pool) health() error {
 	}
 	if err != nil {
 		// Not wrapped, because the timeout of a session must not look like the caller's.
-		return fmt.Errorf("%w at %v: %v", ErrUnavailable, p.client.Endpoints(), p.shared.Conn.Explain(err))
+		return fmt.Errorf("%w at %v: %v", ErrUnavailable, p.shared.Conn.Endpoints(), p.shared.Conn.Explain(err))
 	}
 	return nil
 }

@@ -36,7 +36,7 @@ func (l *Lease) Go(work func(ctx context.Context)) <-chan struct{} {
 	l.background.running.Go(func() {
 		defer close(done)
 		defer l.EndUse()
-		ctx, cancel := contexts.Join(l.client.Ctx(), l.background.ctx)
+		ctx, cancel := contexts.Join(l.Conn().Ctx(), l.background.ctx)
 		defer cancel()
 		work(ctx)
 	})
@@ -71,7 +71,7 @@ func (l *Lease) BeginUse() {
 
 func (l *Lease) beginUseLocked() {
 	if l.users++; l.users == 1 {
-		l.detach = context.AfterFunc(l.client.Ctx(), func() { l.end(clientClosed) })
+		l.detach = context.AfterFunc(l.Conn().Ctx(), func() { l.end(clientClosed) })
 	}
 }
 

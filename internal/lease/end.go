@@ -81,7 +81,7 @@ func (l *Lease) end(e endReason) {
 func (l *Lease) EndIfExpired() {
 	switch {
 	// A program that has closed its client should not be told that a deadline has passed.
-	case l.client.Ctx().Err() != nil && l.lost.Err() == nil:
+	case l.Conn().Closed() && l.lost.Err() == nil:
 		l.end(clientClosed)
 	case l.clock.passed():
 		l.end(deadlinePassed)
@@ -153,7 +153,7 @@ func (l *Lease) Revoke(ctx context.Context) error {
 	if l.revoked.Load() {
 		return nil
 	}
-	ctx, stop := retry.UntilClosed(ctx, l.client)
+	ctx, stop := contexts.Join(ctx, l.Conn().Ctx())
 	defer stop()
 	_, err := retry.Call(ctx, l.shared.Caller(l.FailoverTimeout(), l.trace), func(ctx context.Context) (*v3.LeaseRevokeResponse, error) {
 		return l.shared.Conn.Lease().Revoke(ctx, l.id)

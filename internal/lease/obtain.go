@@ -107,7 +107,7 @@ func (l *Lease) timeToLive(ctx context.Context) (leaseStatus, error) {
 // lease has no keys and expires.
 func (l *Lease) revokeUnused() {
 	// The caller's context may have ended.
-	ctx, cancel := context.WithTimeout(l.client.Ctx(), time.Second)
+	ctx, cancel := context.WithTimeout(l.Conn().Ctx(), time.Second)
 	defer cancel()
 	_, _ = retry.Read(ctx, l.shared.Conn, func(ctx context.Context) (*v3.LeaseRevokeResponse, error) {
 		return l.shared.Conn.Lease().Revoke(ctx, l.id)

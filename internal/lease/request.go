@@ -7,6 +7,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
 
+	"example.com/etcd/concurrency/internal/contexts"
 	"example.com/etcd/concurrency/internal/retry"
 )
 
@@ -15,7 +16,7 @@ import (
 // lost before the response. A response that the lease does not exist ends the session.
 func Do[R any](ctx context.Context, l *Lease, send func(context.Context) (R, error)) (R, error) {
 	resp, err := retry.Call(ctx, &l.caller, send)
-	if l.shared.Conn.OwnerClosed(err) {
+	if l.shared.Conn.ConnClosed(err) {
 		l.end(clientClosed)
 	}
 	switch {
@@ -68,7 +69,7 @@ func DoDespiteLoss[R any](ctx context.Context, l *Lease, send func(context.Conte
 func DoShared[R any](
 	ctx context.Context, l *Lease, onRetry func(context.Context, error), send func(context.Context) (R, error),
 ) (R, error) {
-	ctx, cancel := retry.UntilClosed(ctx, l.client)
+	ctx, cancel := contexts.Join(ctx, l.Conn().Ctx())
 	defer cancel()
 	return retry.Call(ctx, &retry.Caller{
 		Client: l.shared.Conn, FailoverTimeout: l.FailoverTimeout(), OnResponse: l.caller.OnResponse, OnRetry: onRetry,

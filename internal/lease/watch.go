@@ -23,7 +23,7 @@ func (l *Lease) WatchDeletions(prefix string, rev int64) *watch.Watcher {
 	if w := l.keptWatch.Take(prefix, rev); w != nil {
 		return w
 	}
-	return l.Watch(l.client.Ctx(), prefix, 0, v3.WithPrefix(), v3.WithFilterPut())
+	return l.Watch(l.Conn().Ctx(), prefix, 0, v3.WithPrefix(), v3.WithFilterPut())
 }
 
 // KeepWatch keeps a watch for the session's next wait. The caller has seen all changes up to the

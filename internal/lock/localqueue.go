@@ -88,7 +88,7 @@ func (q *localQueues) await(ctx context.Context, c *localCall) (err error) {
 	case <-ctx.Done():
 		err = ctx.Err()
 	// Closing the client cancels Lost of an orphaned session only while a request is in flight.
-	case <-l.Client().Ctx().Done():
+	case <-l.Conn().Ctx().Done():
 		err = l.Err()
 	case <-l.Lost().Done():
 		err = l.Err()

@@ -72,7 +72,7 @@ func (w *lossWatcher) watch(rev int64) {
 	w.watching.Store(true)
 	l := w.participant.lease()
 	for _, t := range w.participant.tickets(w.held.Ticket) {
-		stop := l.Watches().OnDelete(l.Client().Ctx(), l.FailoverTimeout(), t.Key, t.Rev, rev, func(deleted bool) {
+		stop := l.Watches().OnDelete(l.Conn().Ctx(), l.FailoverTimeout(), t.Key, t.Rev, rev, func(deleted bool) {
 			l.Go(func(ctx context.Context) { w.watchEnded(ctx, deleted) })
 		})
 		context.AfterFunc(w.ctx, stop)

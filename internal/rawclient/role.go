@@ -1,6 +1,10 @@
 package rawclient
 
-import v3 "go.etcd.io/etcd/client/v3"
+import (
+	"crypto/tls"
+
+	v3 "go.etcd.io/etcd/client/v3"
+)
 
 // MayHaveRole reports whether the client has credentials that may be those of a user other than
 // root: a password, a token or a certificate.
@@ -8,7 +12,7 @@ func MayHaveRole(client *v3.Client) bool {
 	if client.Username != "" {
 		return client.Username != "root"
 	}
-	tls := fieldAs[v3.Config](client, "cfg").TLS
+	c, _ := config[*tls.Config](client, "TLS")
 	return fieldAs[string](client, "Token") != "" || // older clients have no such field
-		tls != nil && (len(tls.Certificates) > 0 || tls.GetClientCertificate != nil)
+		c != nil && (len(c.Certificates) > 0 || c.GetClientCertificate != nil)
 }

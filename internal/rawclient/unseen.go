@@ -2,7 +2,6 @@ package rawclient
 
 import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	v3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 )
 
@@ -25,13 +24,14 @@ func (c *Client) Unseen() bool { return c.disconnected != nil && !c.KVReplaced()
 
 // checkOptions sets c.disconnected, unless the program may see the requests.
 func (c *Client) checkOptions() {
-	conn, config := c.client.ActiveConnection(), fieldAs[v3.Config](c.client, "cfg")
-	if c.direct == nil || conn == nil || len(config.Endpoints) == 0 ||
+	conn := c.client.ActiveConnection()
+	options, known := config[[]grpc.DialOption](c.client, "DialOptions")
+	if c.direct == nil || conn == nil || !known ||
 		fieldAs[*grpc.ClientConn](fieldAs[pb.KVClient](c.direct.remote, "kc"), "cc") != conn {
 		return
 	}
 	disconnected := c.Disconnected
-	for _, o := range config.DialOptions {
+	for _, o := range options {
 		own, ok := o.(OwnOption)
 		if !ok {
 			return

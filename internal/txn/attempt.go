@@ -1,6 +1,7 @@
 package txn
 
 import (
+	"context"
 	"errors"
 	"sync/atomic"
 	"time"
@@ -19,7 +20,6 @@ import (
 // A key that the function reads is copied from known to reads. So an attempt never conflicts over a key that
 // only earlier attempts have read.
 type Attempt struct {
-	client  *v3.Client
 	options Options
 	began   time.Time
 	leasing bool // see uncached
@@ -120,11 +120,8 @@ func (a *Attempt) fail(err error) {
 
 // ended returns the error of the abort context, or context.Canceled if the client was closed.
 func (a *Attempt) ended() error {
-	if err := a.options.Ctx.Err(); err != nil {
-		return err
+	if a.options.Ctx.Err() == nil && a.options.Conn.Closed() {
+		return context.Canceled
 	}
-	if ctx := a.client.Ctx(); ctx != nil { // a client that was put together by hand has none
-		return ctx.Err()
-	}
-	return nil
+	return a.options.Ctx.Err()
 }

@@ -23,7 +23,7 @@ func (present) Get(_ context.Context, key string, _ ...v3.OpOption) (*v3.GetResp
 func TestAKeyThatWasWrittenIsNotRead(t *testing.T) {
 	client := v3.NewCtxClient(t.Context())
 	client.KV = present{}
-	a := &Attempt{client: client, options: Options{Ctx: t.Context(), Level: Serializable, Conn: retry.NewClient(client)}}
+	a := &Attempt{options: Options{Ctx: t.Context(), Level: Serializable, Conn: retry.NewClient(client)}}
 	a.batch, a.page = 1, 1
 	err := a.run(func(s *Attempt) error {
 		s.Put("k", "mine")

@@ -85,7 +85,7 @@ func Run(client *v3.Client, apply func(*Attempt) error, o Options) (*v3.TxnRespo
 	defer state.contender.release()
 	leasing := isLeasing(client.KV)
 	for {
-		a := &Attempt{client: client, options: o, began: time.Now(), leasing: leasing, retryState: state}
+		a := &Attempt{options: o, began: time.Now(), leasing: leasing, retryState: state}
 		if err := a.ended(); err != nil {
 			return nil, err
 		}
