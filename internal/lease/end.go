@@ -148,12 +148,13 @@ func (l *Lease) Close(ctx context.Context, grace time.Duration) error {
 // Closed reports whether Close is why the lease can no longer be used.
 func (l *Lease) Closed() bool { return context.Cause(l.lost) == closed.cause }
 
-// Revoke revokes the lease of a closed session. It retries until ctx is done or the client is closed.
+// Revoke revokes the lease of a closed session. It retries until ctx is done or the client is closed. The
+// request also has the values of Config.Ctx, which may be the program's credentials.
 func (l *Lease) Revoke(ctx context.Context) error {
 	if l.revoked.Load() {
 		return nil
 	}
-	ctx, stop := contexts.Join(ctx, l.Conn().Ctx())
+	ctx, stop := contexts.Join(contexts.WithValuesOf(ctx, l.parent), l.Conn().Ctx())
 	defer stop()
 	_, err := retry.Call(ctx, l.shared.Caller(l.FailoverTimeout(), l.trace), func(ctx context.Context) (*v3.LeaseRevokeResponse, error) {
 		return l.shared.Conn.Lease().Revoke(ctx, l.id)
