@@ -10,6 +10,9 @@ func (l *Lease) Disclose() {
 	}
 }
 
+// Disclosed reports whether [Lease.Disclose] was called.
+func (l *Lease) Disclosed() bool { return l.disclosed.Load() }
+
 // MayBeHandedOn reports whether another client may have taken the lease over. While the session is open, the
 // lease is its own.
 func (l *Lease) MayBeHandedOn() bool { return l.disclosed.Load() && l.ctx.Err() != nil }

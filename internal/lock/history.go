@@ -13,10 +13,12 @@ var keySeed = maphash.MakeSeed()
 //
 // A process may use millions of names, so most keys share one number. That is too coarse for a key that
 // another client may have put, because the release of any lock would condemn a predecessor's older ticket.
-// So the latest of those keys have a number each. The zero value is empty.
+// So once somebody else may know the lease, the latest of those keys have a number each. Whatever another
+// client puts is newer than the tickets that had ended before that. The zero value is empty.
 type history struct {
 	private       int64            // for all keys that only this client puts
-	recent, older map[uint64]int64 // for the others, by their hash
+	undisclosed   int64            // for all others, up to the time when the lease was disclosed
+	recent, older map[uint64]int64 // for them since then, by their hash
 	dropped       int64            // for those that the maps had no room for
 }
 
@@ -31,15 +33,19 @@ func (h *history) doubtfulUpTo(key string, private, adopted bool) int64 {
 		return rev
 	}
 	if rev, ok := h.older[hash]; ok || adopted {
-		return rev
+		return max(rev, h.undisclosed)
 	}
-	return h.dropped
+	return max(h.dropped, h.undisclosed)
 }
 
 // add records that the tickets of a key have ended up to rev.
-func (h *history) add(key string, private bool, rev int64) {
+func (h *history) add(key string, private, disclosed bool, rev int64) {
 	if private {
 		h.private = max(h.private, rev)
+		return
+	}
+	if !disclosed {
+		h.undisclosed = max(h.undisclosed, rev)
 		return
 	}
 	if h.recent == nil || len(h.recent) == maxRemembered {
@@ -53,7 +59,7 @@ func (h *history) add(key string, private bool, rev int64) {
 
 // rewind is called when a restore has turned the revisions back to rev. Otherwise new tickets would be doubtful.
 func (h *history) rewind(rev int64) {
-	h.private, h.dropped = min(h.private, rev), min(h.dropped, rev)
+	h.private, h.undisclosed, h.dropped = min(h.private, rev), min(h.undisclosed, rev), min(h.dropped, rev)
 	for _, revs := range []map[uint64]int64{h.recent, h.older} {
 		for hash := range revs {
 			revs[hash] = min(revs[hash], rev)

@@ -76,7 +76,7 @@ func (p participant) withKey(key string, f func(*sharedKey)) {
 	}
 	delete(t.keys, key)
 	if k.endedUpTo > k.doubtfulUpTo {
-		t.history.add(key, t.isPrivate(key), k.endedUpTo)
+		t.history.add(key, t.isPrivate(key), l.Disclosed(), k.endedUpTo)
 	}
 }
 

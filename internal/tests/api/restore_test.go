@@ -260,6 +260,21 @@ func TestRestore_SuccessorDoesNotUseItsReleasedTicketAgain(t *testing.T) {
 	})
 }
 
+func TestRestore_TicketThatEndedBeforeTheHandOverIsNotUsedAgain(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		predecessor := session(t, s.outside)
+		m := concurrency.NewMutex(predecessor, "lock")
+		require.NoError(t, m.Lock(t.Context()))
+		released, restore := m.Rev(), backUp(s.Bubble)
+		require.NoError(t, m.Unlock(t.Context()))
+		predecessor.Orphan()
+		m = concurrency.NewMutex(session(t, s.outside, concurrency.WithLease(predecessor.Lease())), "lock")
+		restore()
+		require.NoError(t, m.Lock(t.Context()))
+		require.Greater(t, m.Rev(), released)
+	})
+}
+
 func TestRestore_InheritedTicketIsNotUsedTwice(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		lease, err := s.outside.Grant(t.Context(), 600)
