@@ -46,34 +46,38 @@ func WithoutLogin(ctx context.Context) context.Context {
 
 // loginOptions returns opts, with the option for [WithoutLogin] if ctx asks for it.
 func loginOptions(ctx context.Context, opts []grpc.CallOption) []grpc.CallOption {
-	if ctx.Value(withoutLoginKey{}) == nil || noLoginOption() == nil {
+	if ctx.Value(withoutLoginKey{}) == nil {
 		return opts
 	}
 	return append(slices.Clip(opts), noLoginOption())
 }
 
-// noLoginOption returns a call option that turns off the field retryAuth in the client's interceptor,
-// or nil if the client has changed. The type of such options is private, so it is taken from one
-// that the client passes for a read.
-var noLoginOption = sync.OnceValue(func() (option grpc.CallOption) {
-	defer func() {
-		if recover() != nil {
-			option = nil
-		}
-	}()
-	spy, kv := new(optionSpy), v3.RetryKVClient(&v3.Client{})
-	field(kv, "kc").Set(reflect.ValueOf(spy))
-	_, _ = kv.Range(context.Background(), nil)
+var noLoginOption = zeroingOption("retryAuth")
 
-	made := reflect.New(reflect.TypeOf(spy.opts[0]))
-	apply := field(made.Interface(), "applyFunc")
-	apply.Set(reflect.MakeFunc(apply.Type(), func(args []reflect.Value) []reflect.Value {
-		field(args[0].Interface(), "retryAuth").SetBool(false)
-		return nil
-	}))
-	apply.Call([]reflect.Value{reflect.New(apply.Type().In(0).Elem())}) // panics here rather than in a request
-	return made.Elem().Interface().(grpc.CallOption)
-})
+// zeroingOption returns a call option that sets one of the retry settings of the client's interceptor to zero.
+// If the client has changed, the option does nothing. The type of such options is private, so it is taken from
+// one that the client passes for a read.
+func zeroingOption(setting string) func() grpc.CallOption {
+	return sync.OnceValue(func() (option grpc.CallOption) {
+		defer func() {
+			if recover() != nil {
+				option = grpc.EmptyCallOption{}
+			}
+		}()
+		spy, kv := new(optionSpy), v3.RetryKVClient(&v3.Client{})
+		field(kv, "kc").Set(reflect.ValueOf(spy))
+		_, _ = kv.Range(context.Background(), nil)
+
+		made := reflect.New(reflect.TypeOf(spy.opts[0]))
+		apply := field(made.Interface(), "applyFunc")
+		apply.Set(reflect.MakeFunc(apply.Type(), func(args []reflect.Value) []reflect.Value {
+			field(args[0].Interface(), setting).SetZero()
+			return nil
+		}))
+		apply.Call([]reflect.Value{reflect.New(apply.Type().In(0).Elem())}) // panics here rather than in a request
+		return made.Elem().Interface().(grpc.CallOption)
+	})
+}
 
 // optionSpy records the options of a read.
 type optionSpy struct {

@@ -11,12 +11,16 @@ import (
 // CanPing reports whether the client has a connection for [Client.Ping], of its own or a borrowed one.
 func (c *Client) CanPing() bool { return c.client.ActiveConnection() != nil || c.LeaseService() != nil }
 
-// Ping sends one request that changes nothing and causes no login: it asks about a lease that can't exist.
+// noRetriesOption makes the client's interceptor pass a request on, without a login or a warning if it fails.
+var noRetriesOption = zeroingOption("max")
+
+// Ping sends one request that changes nothing: it asks about a lease that can't exist. It may be canceled without
+// a trace in the client's log.
 func (c *Client) Ping(ctx context.Context) error {
 	service := c.LeaseService()
 	if service == nil {
 		service = pb.NewLeaseClient(c.client.ActiveConnection())
 	}
-	_, err := leaseService{service}.LeaseTimeToLive(WithoutLogin(ctx), new(pb.LeaseTimeToLiveRequest), grpc.WaitForReady(true))
+	_, err := service.LeaseTimeToLive(ctx, new(pb.LeaseTimeToLiveRequest), grpc.WaitForReady(true), noRetriesOption())
 	return rpctypes.Error(err)
 }

@@ -15,8 +15,8 @@ import (
 // leader. It finds a member that has one, but floods a cluster that has none, and the caller sees nothing of it.
 
 const (
-	// leaderCheckDelay leaves the client time to try each member.
-	leaderCheckDelay = 50 * time.Millisecond
+	// leaderCheckDelay leaves the client time to try each member, and most distant servers time to respond.
+	leaderCheckDelay = 250 * time.Millisecond
 	// leaderChecks is how many refusals in a row are unlikely to have come from the same member.
 	leaderChecks = 6
 	// leaderKnownFor is how long a response shows that the cluster has a leader.

@@ -8,6 +8,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
@@ -81,6 +83,26 @@ func TestQuiet_RoutineEndOfAStream(t *testing.T) {
 				require.Positive(t, failed.Load(), "it is a failure if no renewal succeeds in time")
 				require.Equal(t, deadline, s.Deadline())
 			})
+		})
+	}
+}
+
+// A slow request of a wrapped client is followed by a question for etcd's leader, which its response cancels.
+func TestQuiet_WrappedClientFarAway(t *testing.T) {
+	for _, roundTrip := range []time.Duration{70 * time.Millisecond, 300 * time.Millisecond, 2 * time.Second} {
+		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+			t, c, network := remote(b)
+			core, warnings := observer.New(zap.WarnLevel)
+			c.WithLogger(zap.New(core))
+			counted(t, c)
+			network.SetRoundTrip(virtual.RoundTrip{Min: roundTrip, Max: roundTrip})
+			s := session(t, c)
+			b.Sleep(2 * time.Second)
+			_, err := concurrency.NewElection(s, "name").Leader(t.Context())
+			require.Equal(t, concurrency.ErrElectionNoLeader, err)
+			b.Sleep(2 * time.Second)
+			require.NoError(t, s.Close())
+			require.Empty(t, warnings.All(), "round trip of %v", roundTrip)
 		})
 	}
 }
