@@ -14,7 +14,7 @@ cp "$checkout"/internal/tests/clients/*.go .
 eval "${steps//\/path\/to\/checkout/\"\$checkout\"}"
 
 [[ $(go list -f '{{.Dir}}' $client) == *"@$version" ]] || { echo "the client is no longer $version" >&2; exit 1; }
-go test -vet=off -count=1 -tags check .
+go test -race -vet=off -count=1 -tags check .
 
 adapters=example.com/etcd/concurrency/adapters
 go mod edit -require $adapters@v0.0.0 -replace "$adapters=$checkout/adapters"
