@@ -30,7 +30,7 @@ type key struct {
 	State state  `json:"state"`
 	Kind  string `json:"kind"` // as [concurrency.ParticipantKind]
 	Value string `json:"value,omitempty"`
-	Lease string `json:"lease,omitempty"` // in hexadecimal, as etcdctl prints it
+	Lease string `json:"lease,omitempty"` // in hexadecimal, as etcdctl takes it
 	// Ahead is how many other keys have to be deleted before this one owns.
 	Ahead int `json:"ahead,omitempty"`
 	// MinPermits is the size that a semaphore needs for this permit to be owned. It is set if the size is

@@ -65,8 +65,9 @@ func (c command) asPrefix(ctx context.Context, m match) (match, error) {
 	return m, nil
 }
 
-// keySuffix matches the end of a key. The IDs that etcd chooses for leases are long.
-var keySuffix = regexp.MustCompile(`/([0-9a-f]{12,16})(/[0-9a-f]{1,16})?$`)
+// keySuffix matches the end of a key. The IDs that etcd chooses for leases are long, and so are hashes,
+// which may be negative.
+var keySuffix = regexp.MustCompile(`/(-?[0-9a-f]{12,16})(/[0-9a-f]{1,16})?$`)
 
 // asKey looks for the lock to which a key belongs. A key from a log may have been deleted since.
 func (c command) asKey(ctx context.Context, m match) (match, error) {

@@ -1,9 +1,14 @@
 package main
 
 import (
+	"math"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
 )
 
 func TestLookUp(t *testing.T) {
@@ -28,4 +33,15 @@ func TestLookUp(t *testing.T) {
 	} {
 		require.Regexp(t, "(?s)"+want, mustRun(t, arg), arg)
 	}
+}
+
+func TestLookUp_NegativeLease(t *testing.T) {
+	c := cluster(t)
+	_, err := clientv3.RetryLeaseClient(c).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: math.MinInt64, TTL: 60})
+	require.NoError(t, err)
+	key := hold(t, openSession(t, c, concurrency.WithLease(math.MinInt64)), "report").Key()
+	require.Regexp(t, `owns +exclusive +\d+ +-8000000000000000 +\d+s of 60s`, mustRun(t, "report"))
+	require.Regexp(t, `"lease": ?"-8000000000000000"`, mustRun(t, "-json", "report"))
+	require.Contains(t, mustRun(t, key), "of the lock report.")
+	require.Contains(t, mustRun(t, "report/-3b1d5c7e9a204f68"), "deleted key of the lock report.")
 }

@@ -20,7 +20,7 @@ type Rule struct {
 }
 
 // Readers is the rule for readers. The keys of a kind sort behind those of exclusive locks, which
-// begin with a hexadecimal lease ID.
+// begin with a hexadecimal lease ID or its minus sign.
 var Readers = Rule{Kind: "~r/"}
 
 // Permits is the rule for the permits of a semaphore, n at once. The bound prevents overflows. No

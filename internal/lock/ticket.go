@@ -35,7 +35,7 @@ func ticketIn(key string, kvs []*mvccpb.KeyValue) Ticket {
 	return Ticket{key, kvs[0].CreateRevision}
 }
 
-// HexID returns the ID of a lease as it is in keys. etcdctl prints it in the same way.
+// HexID returns the ID of a lease as it is in keys, with a minus sign if it is negative. etcdctl accepts that.
 func HexID(id v3.LeaseID) string { return strconv.FormatInt(int64(id), 16) }
 
 // TicketOf returns the ticket of a key that was read.
