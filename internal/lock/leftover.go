@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	v3 "go.etcd.io/etcd/client/v3"
+
 	"example.com/etcd/concurrency/internal/lease"
 )
 
@@ -36,6 +38,19 @@ func (p participant) isOfLease(t Ticket) bool {
 	})
 }
 
+// isLookalike reports whether a ticket that seems to be inherited may have another lease. With the lease 1, the key
+// of a MultiMutex in "jobs" looks like that of a Mutex "jobs/1". Reads of a queue don't show leases.
+func (p participant) isLookalike(ctx context.Context, t Ticket) bool {
+	below := func(prefix string) bool { return strings.HasPrefix(t.Key, prefix+p.session.hexID+"/") }
+	if t.Rev > p.lease().AdoptedAt() || !slices.ContainsFunc(p.prefixes(), below) {
+		return false
+	}
+	resp, err := lease.Do(ctx, p.lease(), func(ctx context.Context) (*v3.GetResponse, error) {
+		return p.lease().Conn().KV().Get(ctx, t.Key)
+	})
+	return err != nil || len(resp.Kvs) > 0 && resp.Kvs[0].Lease != int64(p.session.id)
+}
+
 // leaseRanges returns the ranges that contain all keys of the lease in the participant's queues.
 func (p participant) leaseRanges() (ranges []keyRange) {
 	for _, prefix := range p.prefixes() {
@@ -50,9 +65,9 @@ func (p participant) leaseRanges() (ranges []keyRange) {
 
 // judge returns the verdict on a ticket that was seen in the queue. It is keep for those of others, for
 // those that another client of the process uses, and for the participant's own keys, which are left to its join.
-func (p participant) judge(t Ticket) (decider participant, v verdict) {
+func (p participant) judge(ctx context.Context, t Ticket) (decider participant, v verdict) {
 	decider, ok := p.creatorOrHeir(t)
-	if ok && !slices.Contains(p.ownKeys(), t.Key) && !p.table().usedByPeer(t.Key) {
+	if ok && !slices.Contains(p.ownKeys(), t.Key) && !p.table().usedByPeer(t.Key) && !p.isLookalike(ctx, t) {
 		decider.withKey(t.Key, func(k *sharedKey) { v = k.seenInQueue(t.Rev) })
 	}
 	return decider, v
@@ -60,9 +75,9 @@ func (p participant) judge(t Ticket) (decider participant, v verdict) {
 
 // cleanUpLeftovers deletes the leftovers among the tickets in the background. It returns one cleanup
 // for each leftover, so an empty result means that there were none.
-func (p participant) cleanUpLeftovers(tickets []Ticket) (all cleanups) {
+func (p participant) cleanUpLeftovers(ctx context.Context, tickets []Ticket) (all cleanups) {
 	for _, t := range tickets {
-		switch decider, v := p.judge(t); v {
+		switch decider, v := p.judge(ctx, t); v {
 		case mustDelete:
 			all = append(all, decider.cleanUp(t))
 		case beingDeleted:
@@ -76,11 +91,11 @@ func (p participant) cleanUpLeftovers(tickets []Ticket) (all cleanups) {
 // only for the first, because the others are deleted at the same time.
 func (p participant) deleteLeftovers(ctx context.Context, tickets []Ticket) (deleted bool, err error) {
 	for i, t := range tickets {
-		decider, v := p.judge(t)
+		decider, v := p.judge(ctx, t)
 		if v == keep {
 			continue
 		}
-		p.cleanUpLeftovers(tickets[i+1:])
+		p.cleanUpLeftovers(ctx, tickets[i+1:])
 		if d := p.singleKey().deleteNow(ctx, decider, t, v); d.pending {
 			return false, cmp.Or(d.err, lease.ErrSessionExpired)
 		}

@@ -60,7 +60,7 @@ func (p participant) readAhead(ctx context.Context, mine Ticket) (snapshot, erro
 		return s, lease.ErrSessionExpired
 	}
 	s.add(ranges, read[:relevant])
-	p.cleanUpLeftovers(s.ahead)
+	p.cleanUpLeftovers(ctx, s.ahead)
 	return s, nil
 }
 

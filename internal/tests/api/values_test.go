@@ -128,6 +128,25 @@ func TestLeaseID_GrantedAgain(t *testing.T) {
 	})
 }
 
+// The key of the lock "jobs/1" looks like one that a MultiMutex has left in "jobs" with the lease 1.
+func TestLeaseID_IsPartOfAnotherName(t *testing.T) {
+	eachChosenID(t, func(t *testing.T, c *clientv3.Client, id clientv3.LeaseID) {
+		ctx, name := t.Context(), fmt.Sprintf("jobs/%x", id)
+		nested := concurrency.NewMutex(session(t, client(t)), name)
+		require.NoError(t, nested.Lock(ctx))
+		_, err := c.Put(ctx, name+"/data", "")
+		require.NoError(t, err)
+
+		m := concurrency.NewMutex(sessionWithID(t, c, id), "jobs")
+		require.Equal(t, concurrency.ErrLocked, m.TryLock(ctx))
+		call := startBlocked(t, ctx, m.Lock)
+		require.Len(t, etcdtest.Keys(t, c, name+"/"), 2)
+		_, err = c.Delete(ctx, name+"/", clientv3.WithPrefix())
+		require.NoError(t, err)
+		require.NoError(t, promptly(t, call))
+	})
+}
+
 func TestLeaseID_OfNoLease(t *testing.T) {
 	eachChosenID(t, func(t *testing.T, c *clientv3.Client, id clientv3.LeaseID) {
 		s, err := concurrency.NewSession(c, concurrency.WithLease(id))
