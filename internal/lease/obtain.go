@@ -92,7 +92,7 @@ func (l *Lease) timeToLive(ctx context.Context) (leaseStatus, error) {
 	if err != nil {
 		return leaseStatus{}, err
 	}
-	ttl, left := seconds(resp.GrantedTTL), seconds(resp.TTL)
+	ttl, left := seconds(cmp.Or(resp.GrantedTTL, resp.TTL)), seconds(resp.TTL) // a test double may report only one
 	switch {
 	case left < 0:
 		return leaseStatus{}, rpctypes.ErrLeaseNotFound

@@ -48,7 +48,7 @@ func (l *Lease) Verify(ctx context.Context) error {
 		return ErrSessionExpired
 	}
 	resp, err := Do(ctx, l, func(ctx context.Context) (*v3.LeaseTimeToLiveResponse, error) {
-		return l.shared.Conn.Lease().TimeToLive(ctx, l.id)
+		return callOptional(func() (*v3.LeaseTimeToLiveResponse, error) { return l.shared.Conn.Lease().TimeToLive(ctx, l.id) })
 	})
 	switch {
 	case err == nil && resp.TTL < 0: // the lease does not exist

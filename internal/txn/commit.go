@@ -21,7 +21,7 @@ import (
 // commit commits the attempt. If it returns errConflict, the attempt has a new snapshot for the next one.
 func (a *Attempt) commit() (*v3.TxnResponse, error) {
 	if a.committedByReads() {
-		return &v3.TxnResponse{Header: watch.HeaderAt(a.header, a.header.Revision), Succeeded: true}, nil
+		return &v3.TxnResponse{Header: watch.HeaderAt(a.header, a.header.GetRevision()), Succeeded: true}, nil
 	}
 	c := a.compile()
 	if err := a.checkLimit(c); err != nil {
@@ -131,7 +131,7 @@ func (a *Attempt) conflict(resp *v3.TxnResponse, rereadings []query) error {
 	}
 	a.snapshot = snapshot{}
 	contended := a.contended()
-	if a.options.Level.Snapshot {
+	if a.options.Level.Snapshot && resp.Header != nil {
 		a.snapshot = snapshot{resp.Header, newCache()}
 		for i, answer := range ranges(answers) {
 			a.known.add(rereadings[i], resp.Header.Revision, answer)
@@ -166,14 +166,14 @@ func (a *Attempt) contended() (ivs []Interval) {
 
 // outdatedBy reports whether a newer state of the store shows that something has changed since it was read.
 func (a *Attempt) outdatedBy(latest snapshot) bool {
-	return latest.header != nil && !a.reads.empty() && latest.header.Revision > a.header.Revision &&
+	return latest.header != nil && !a.reads.empty() && latest.header.Revision > a.header.GetRevision() &&
 		len(differences(&a.reads, &latest.known)) > 0
 }
 
 // result is the state of the keys that the attempt has read or written, after its commit. The header is a copy,
 // because the response belongs to the caller of [Run].
 func (a *Attempt) result(resp *v3.TxnResponse) snapshot {
-	known, rev := newCache(), resp.Header.Revision
+	known, rev := newCache(), resp.Header.GetRevision()
 	maps.Insert(known.keys, a.reads.all())
 	for _, w := range a.writes {
 		old, read := known.keys[w.begin]
