@@ -13,7 +13,7 @@ import (
 )
 
 // beyondTTL is long enough for every session and every lease to end.
-const beyondTTL = (ttl + 3) * time.Second
+const beyondTTL = (usualTTL + 3) * time.Second
 
 // outage cuts both worlds off at once, because they share the server. It returns their results when
 // etcd is back and the leases are gone.
@@ -50,7 +50,7 @@ func (w *world) callInOutage(s step) (result func() string) {
 		}
 	}
 	opening := etcdtest.Go(func() error {
-		session, err := w.lib.Open(w.client, library.SessionOptions{TTL: ttl})
+		session, err := w.lib.Open(w.client, library.SessionOptions{TTL: usualTTL})
 		if errors.Is(err, context.DeadlineExceeded) {
 			return errors.New("DeadlineExceeded")
 		} else if err != nil {

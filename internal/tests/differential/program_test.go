@@ -2,9 +2,12 @@ package differential
 
 import (
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 // op is something that a program does, or that happens to it.
@@ -55,6 +58,14 @@ var (
 	outageOps = []op{partition, downtime}
 )
 
+// Values that etcd accepts, although few programs use them.
+var (
+	names    = []string{"", "/", "\x00", "\xff", "a/\xff\xff", "-", "~r", strings.Repeat("n", 10_000)}
+	values   = []string{"v0", "v1", "v2", "", "\x00\xff", strings.Repeat("v", 10_000)}
+	ttls     = []int{1, min(clientv3.MaxLeaseTTL, math.MaxInt)}
+	leaseIDs = []int64{0, math.MinInt64, -0x3b1d5c7e9a204f68, -2, 1, 0x10, math.MaxInt64}
+)
+
 const (
 	maxSessions       = 3
 	handlesPerSession = 2
@@ -69,30 +80,44 @@ type step struct {
 	arg             uint64 // determines the value of a candidate, the operations of a transaction, or the call in an outage
 }
 
-func (s step) value() string { return fmt.Sprint("v", s.arg%3) }
+func (s step) value() string { return values[s.arg%uint64(len(values))] }
 
 func (s step) isOutage() bool { return slices.Contains(outageOps, s.op) }
 
 func (s step) String() string {
-	return fmt.Sprintf("session %d, handle %d: %s (%s)", s.session, s.handle, s.op, s.value())
+	return fmt.Sprintf("session %d, handle %d: %s (%.10q)", s.session, s.handle, s.op, s.value())
 }
 
 // program is a sequence of steps on one lock or one election.
 type program struct {
 	election   bool
 	namespaced bool
+	name       string             // follows the name of the package, unless the namespace has that
+	ttl        int                // of all sessions, in seconds
+	leaseID    [maxSessions]int64 // which the program chooses for each lease of a session; 0: etcd chooses
 	steps      []step
 }
 
 func generate(seed uint64) program {
 	random := rand.New(rand.NewPCG(seed, 0))
-	p := program{election: random.IntN(2) == 0, namespaced: random.IntN(2) == 0}
+	p := program{election: random.IntN(2) == 0, namespaced: random.IntN(2) == 0, name: "lock", ttl: usualTTL}
 	ops := mutexOps
 	if p.election {
 		ops = electionOps
 	}
-	if random.IntN(3) == 0 { // not in all programs, because little happens without sessions
+	switch random.IntN(6) {
+	case 0, 1: // not in all programs, because little happens without sessions
 		ops = slices.Concat(ops, outageOps)
+	case 2:
+		p.ttl = ttls[random.IntN(len(ttls))]
+	}
+	if random.IntN(2) == 0 {
+		p.name = names[random.IntN(len(names))]
+	}
+	if random.IntN(2) == 0 {
+		for i, j := range random.Perm(len(leaseIDs))[:maxSessions] {
+			p.leaseID[i] = leaseIDs[j]
+		}
 	}
 	sessions, handles := 1+random.IntN(maxSessions), 1+random.IntN(handlesPerSession)
 	for range stepsPerProgram {
@@ -116,7 +141,8 @@ func (p program) shrink(fails func(program) bool) program {
 }
 
 func (p program) String() string {
-	lines := []string{fmt.Sprintf("election: %t, namespaced: %t", p.election, p.namespaced)}
+	lines := []string{fmt.Sprintf("election: %t, namespaced: %t, name: %.10q, TTL: %d, lease IDs: %x",
+		p.election, p.namespaced, p.name, p.ttl, p.leaseID)}
 	for _, s := range p.steps {
 		lines = append(lines, s.String())
 	}

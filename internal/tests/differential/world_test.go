@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -21,8 +22,8 @@ import (
 	"example.com/etcd/concurrency/internal/tests/library"
 )
 
-// ttl is the TTL of all sessions, in seconds.
-const ttl = 6
+// usualTTL is the TTL of most programs, and of all that have outages, in seconds.
+const usualTTL = 6
 
 // world runs a program with one of the packages.
 type world struct {
@@ -33,6 +34,8 @@ type world struct {
 	network  *virtual.Network
 	name     string // of the lock or election
 	election bool
+	ttl      int
+	leaseID  [maxSessions]int64 // see program
 
 	sessions [maxSessions]library.Session
 	handles  [maxSessions][handlesPerSession]*handle
@@ -89,13 +92,18 @@ func (h *handle) guard() clientv3.Cmp {
 // newWorld opens the sessions and the observer. They end with the bubble.
 func newWorld(b *virtual.Bubble, lib library.Library, p program) *world {
 	c, network := b.Client(lib.Name)
+	name := lib.Name + p.name
 	if p.namespaced {
-		const prefix = "tenant/"
+		prefix := lib.Name + "/"
+		name = p.name
 		c.KV = namespace.NewKV(c.KV, prefix)
 		c.Watcher = namespace.NewWatcher(c.Watcher, prefix)
 		c.Lease = namespace.NewLease(c.Lease, prefix)
 	}
-	w := &world{t: b.T(), ctx: b.T().Context(), lib: lib, client: c, network: network, name: lib.Name, election: p.election}
+	w := &world{
+		t: b.T(), ctx: b.T().Context(), lib: lib, client: c, network: network,
+		name: name, election: p.election, ttl: p.ttl, leaseID: p.leaseID,
+	}
 	for i := range w.sessions {
 		w.open(i)
 	}
@@ -105,7 +113,7 @@ func newWorld(b *virtual.Bubble, lib library.Library, p program) *world {
 		responses := w.sessions[0].NewElection(w.name).Observe(w.ctx)
 		go func() {
 			for resp := range responses {
-				w.leaders <- string(resp.Kvs[0].Value)
+				w.leaders <- abbreviate(resp.Kvs[0].Value)
 			}
 		}()
 	}
@@ -113,7 +121,15 @@ func newWorld(b *virtual.Bubble, lib library.Library, p program) *world {
 }
 
 func (w *world) open(session int) {
-	s, err := w.lib.Open(w.client, library.SessionOptions{TTL: ttl})
+	id := w.leaseID[session]
+	if id != 0 {
+		if w.lib.Name == library.Upstream.Name {
+			id ^= 4 // the worlds share the server
+		}
+		_, err := clientv3.RetryLeaseClient(w.client).LeaseGrant(w.ctx, &pb.LeaseGrantRequest{ID: id, TTL: int64(w.ttl)})
+		require.NoError(w.t, err)
+	}
+	s, err := w.lib.Open(w.client, library.SessionOptions{TTL: w.ttl, Lease: clientv3.LeaseID(id)})
 	require.NoError(w.t, err)
 	w.sessions[session] = s
 	for i := range w.handles[session] {
@@ -237,11 +253,12 @@ func (w *world) doSession(s step) string {
 		}
 	case reopen:
 		if w.leaseGone(s.session) {
+			session.Orphan() // or it might renew the next lease with its ID
 			w.open(s.session)
 		}
 	case expire:
 		session.Orphan()
-		time.Sleep((ttl + 1) * time.Second)
+		time.Sleep((usualTTL + 1) * time.Second)
 		return w.ended()
 	}
 	return w.describe(err)
@@ -389,10 +406,13 @@ func sessionLabel(session int) string { return fmt.Sprint("s", session) }
 func (w *world) list(kvs []*mvccpb.KeyValue) string {
 	var all []string
 	for _, kv := range kvs {
-		all = append(all, fmt.Sprintf("%s=%s#%d", w.label(string(kv.Key)), kv.Value, kv.Version))
+		all = append(all, fmt.Sprintf("%s=%s#%d", w.label(string(kv.Key)), abbreviate(kv.Value), kv.Version))
 	}
 	return strings.Join(all, " ")
 }
+
+// abbreviate returns a value in a form that is short and never empty.
+func abbreviate(value []byte) string { return fmt.Sprintf("%.10q(%d)", value, len(value)) }
 
 // describe names an error. Programs compare errors with ==, so a wrapped error gets another name.
 func (w *world) describe(err error) string {
