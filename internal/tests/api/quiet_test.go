@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 	"google.golang.org/grpc/codes"
@@ -93,7 +94,7 @@ func TestQuiet_WrappedClientFarAway(t *testing.T) {
 		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 			t, c, network := remote(b)
 			core, warnings := observer.New(zap.WarnLevel)
-			c.WithLogger(zap.New(core))
+			clientv3.WithZapLogger(zap.New(core))(c)
 			counted(t, c)
 			network.SetRoundTrip(virtual.RoundTrip{Min: roundTrip, Max: roundTrip})
 			s := session(t, c)
