@@ -179,10 +179,12 @@ func (p *pool) closed() error {
 		return p.invalid
 	case p.shared.Conn.Closed():
 		return fmt.Errorf("%w: %w", ErrClosed, lease.ErrClientClosed)
-	case p.ctx.Err() != nil:
-		return ErrClosed
+	case p.ctx.Err() == nil:
+		return nil
+	case p.shared.Conn.DefaultCtx().Err() != nil: // programs take this for a clean shutdown
+		return fmt.Errorf("%w: %w", ErrClosed, context.Canceled)
 	}
-	return nil
+	return ErrClosed
 }
 
 // health returns nil while there is a main session whose renewals succeed.

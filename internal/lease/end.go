@@ -149,7 +149,7 @@ func (l *Lease) Close(ctx context.Context, grace time.Duration) error {
 func (l *Lease) Closed() bool { return context.Cause(l.lost) == closed.cause }
 
 // Revoke revokes the lease of a closed session. It retries until ctx is done or the client is closed. The
-// request also has the values of Config.Ctx, which may be the program's credentials.
+// request also has the values of the session's context, which may be the program's credentials.
 func (l *Lease) Revoke(ctx context.Context) error {
 	if l.revoked.Load() {
 		return nil

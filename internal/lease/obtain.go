@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
 
+	"example.com/etcd/concurrency/internal/contexts"
 	"example.com/etcd/concurrency/internal/retry"
 )
 
@@ -107,7 +108,7 @@ func (l *Lease) timeToLive(ctx context.Context) (leaseStatus, error) {
 // lease has no keys and expires.
 func (l *Lease) revokeUnused() {
 	// The caller's context may have ended.
-	ctx, cancel := context.WithTimeout(l.Conn().Ctx(), time.Second)
+	ctx, cancel := context.WithTimeout(contexts.WithValuesOf(l.Conn().Ctx(), l.parent), time.Second)
 	defer cancel()
 	_, _ = retry.Read(ctx, l.shared.Conn, func(ctx context.Context) (*v3.LeaseRevokeResponse, error) {
 		return l.shared.Conn.Lease().Revoke(ctx, l.id)

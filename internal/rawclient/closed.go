@@ -34,9 +34,10 @@ func newLifetime(client *v3.Client) lifetime {
 	return lifetime{own: own, configured: configured, open: contexts.WithValuesOf(conn, own)}
 }
 
-// Closed reports whether the client is closed, or its Close has begun.
+// Closed reports whether the client is closed. Close ends client.Ctx first and the connection last, so while
+// Config.Context lives, the former tells sooner.
 func (l *lifetime) Closed() bool {
-	return l.open.Err() != nil || l.own.Err() != nil && l.configured.Err() == nil
+	return l.open.Err() != nil || (l.own.Err() != nil && l.configured.Err() == nil)
 }
 
 // Ctx returns a context with the values of Config.Context, which is canceled before the client's Close returns.

@@ -44,6 +44,9 @@ func TestClose_RevokesWithTheValuesOfTheSession(t *testing.T) {
 			s := session(t, c, concurrency.WithContext(withCredentials(background, "expired")))
 			return s.CloseContext(withCredentials(background, "valid"))
 		},
+		"CloseContext with other metadata": func(t *testing.T, c *clientv3.Client) error {
+			return session(t, c, valid).CloseContext(clientv3.WithRequireLeader(background))
+		},
 		"Locks": func(t *testing.T, c *clientv3.Client) error {
 			locks := concurrency.NewLocks(c, valid)
 			_, err := locks.Session(t.Context())

@@ -81,10 +81,7 @@ func TestConfigContext_CloseStillEndsEverything(t *testing.T) {
 		c.Close()
 		require.Equal(t, context.Canceled, waiting.Wait(t))
 		require.Equal(t, context.Canceled, observing.Wait(t))
-		require.ErrorIs(t, cause(t, s.Ctx()), context.Canceled)
-		if !afterSignal {
-			require.Equal(t, concurrency.ErrClientClosed, context.Cause(s.Ctx()))
-		}
+		require.Equal(t, concurrency.ErrClientClosed, cause(t, s.Ctx()))
 	}
 }
 
@@ -97,6 +94,9 @@ func TestConfigContext_LocksFreesItsNames(t *testing.T) {
 	id := clientv3.LeaseID(etcdtest.WaitKeys(t, c, name+"/", 1)[0].Lease)
 	signal()
 	require.Equal(t, concurrency.ErrClosed, cause(t, held.Ctx()))
+	_, err = locks.Acquire(t.Context(), name)
+	require.ErrorIs(t, err, concurrency.ErrClosed)
+	require.ErrorIs(t, err, context.Canceled)
 	etcdtest.WaitKeys(t, c, name+"/", 1)
 	require.NoError(t, held.Release(t.Context()))
 	require.NoError(t, locks.Close(t.Context()))

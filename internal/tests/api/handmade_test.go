@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"context"
+	"reflect"
 	"testing"
 	"time"
 
@@ -39,6 +40,22 @@ func TestStructLiteral_IsAClient(t *testing.T) {
 		require.ErrorIs(t, locks.Health(), concurrency.ErrUnavailable)
 		b.Sleep(time.Minute)
 		require.NoError(t, locks.Close(t.Context()))
+	})
+}
+
+func TestClient_ReplacedInPlace(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, original, _ := remote(b)
+		fresh, _ := b.Client("fresh")
+		c := new(clientv3.Client)
+		become := func(other *clientv3.Client) { reflect.ValueOf(c).Elem().Set(reflect.ValueOf(other).Elem()) } // vet refuses *c = *other
+		become(original)
+		old := session(t, c)
+		c.Close()
+		etcdtest.Settle()
+		become(fresh)
+		require.NoError(t, concurrency.NewMutex(session(t, c), "name").Lock(t.Context()))
+		require.Equal(t, concurrency.ErrClientClosed, context.Cause(old.Ctx()))
 	})
 }
 
