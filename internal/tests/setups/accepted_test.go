@@ -1,0 +1,94 @@
+package setups
+
+import (
+	"context"
+	"errors"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// accepted is a kind of difference that is intended. A setup lists those that occur in it.
+type accepted struct {
+	page, statement string // the statement is quoted from the page
+	matches         func(program string, d difference) bool
+	optional        bool // otherwise the test fails if it no longer occurs
+}
+
+const (
+	limits          = "maintainers/limits.md"
+	troubleshooting = "docs/troubleshooting.md"
+)
+
+// leaseIsChecked is accepted in every setup.
+var leaseIsChecked = accepted{
+	page: limits, statement: "| `NewSession` with `WithLease` | It sends two requests to check the lease",
+	optional: true, // the in-process client sends none
+	matches: func(program string, d difference) bool {
+		return program == "handed lease" && d.what == requests && d.excess <= 2
+	},
+}
+
+var leaseCannotBeChecked = accepted{
+	page: limits, statement: "so it fails if its context has ended or the connection is closed",
+	matches: func(program string, d difference) bool {
+		return program == "handed lease" && (d.what == "second NewSession" && d.returns() || d.what == keysLeft)
+	},
+}
+
+var canceledMeansClosed = accepted{
+	page: limits, statement: "A client from `NewCtxClient` counts as closed once its context is canceled",
+	matches: func(_ string, d difference) bool {
+		consequences := []string{
+			keysLeft, leasesLeft, warnings, "second Observe", "the lock is still held", "the session lives",
+		}
+		return errors.Is(d.err, context.Canceled) || slices.Contains(consequences, d.what)
+	},
+}
+
+var waitersKeyStays = accepted{
+	page: limits, statement: "The key of a waiting call then stays until its lease expires",
+	optional: true, // upstream's deletion races with the closing
+	matches:  func(program string, d difference) bool { return program == "contended lock" && d.what == keysLeft },
+}
+
+var closeRunsOutOfTime = accepted{
+	page: limits, statement: "`Session.Close` may return `context.DeadlineExceeded`",
+	matches: func(program string, d difference) bool {
+		return program == "long work" && d.what == "Close" && errors.Is(d.err, context.DeadlineExceeded)
+	},
+}
+
+var sharedRequestIsTooLarge = accepted{
+	page: troubleshooting, statement: "a shared request that exceeds a small `MaxCallSendMsgSize`",
+	optional: true, // the scheduler decides how many calls share a request
+	matches:  func(program string, d difference) bool { return program == "many locks" && d.what == warnings },
+}
+
+var watchesLackTheToken = accepted{
+	page: troubleshooting, statement: "The client also needs credentials of its own that may read the locks",
+	matches: func(program string, d difference) bool { return program == "contended lock" && d.what == requests },
+}
+
+var renewalsLogIn = accepted{
+	page: troubleshooting, statement: "| Each renewal logs in. | With a wrapped `client.Lease`",
+	matches: func(program string, d difference) bool { return program == "long work" && d.what == requests },
+}
+
+func (s setup) allAccepted() []accepted { return append(slices.Clip(s.accepted), leaseIsChecked) }
+
+func TestAccepted_AreDocumented(t *testing.T) {
+	for _, s := range setups {
+		for _, a := range s.allAccepted() {
+			page, err := os.ReadFile("../../../" + a.page)
+			require.NoError(t, err)
+			require.NotEmpty(t, a.statement, s.name)
+			text := strings.Join(strings.Fields(string(page)), " ")
+			assert.True(t, strings.Contains(text, a.statement), "%s: %s does not say %q", s.name, a.page, a.statement)
+		}
+	}
+}
