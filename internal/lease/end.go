@@ -128,8 +128,8 @@ func (l *Lease) Close(ctx context.Context, grace time.Duration) error {
 	}
 	l.keptWatch.Close()
 	// Revoking is worth trying until the lease expires, and for a second at least: the server may keep it
-	// longer than the deadline suggests. An adopted lease may live for days, so the requested TTL is a limit too.
-	bound, cancel := context.WithTimeout(ctx, max(min(l.clock.untilExpiry(), l.requested), time.Second))
+	// longer than the deadline suggests.
+	bound, cancel := context.WithTimeout(ctx, max(l.clock.untilExpiry(), time.Second))
 	defer cancel()
 	bound, stop := contexts.Join(bound, l.parent)
 	defer stop()
