@@ -3,6 +3,7 @@ package broker
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -47,7 +48,7 @@ func (h *Held) Release(ctx context.Context) error {
 func (h *Held) release(ctx context.Context) (released *hooks.Pending, loss error) {
 	b, s := h.broker, h.place.session
 	h.trace.Unblock()
-	if loss = context.Cause(h.Ctx()); loss == ErrClosed { // which takes no lock away
+	if loss = context.Cause(h.Ctx()); errors.Is(loss, ErrClosed) { // which takes no lock away
 		loss = context.Cause(s.Lease().Ctx())
 	}
 	h.Ctx().Cancel(lock.ErrLockReleased)

@@ -179,9 +179,15 @@ func (p *pool) closed() error {
 		return p.invalid
 	case p.shared.Conn.Closed():
 		return fmt.Errorf("%w: %w", ErrClosed, lease.ErrClientClosed)
-	case p.ctx.Err() == nil:
-		return nil
-	case p.shared.Conn.DefaultCtx().Err() != nil: // programs take this for a clean shutdown
+	case p.ctx.Err() != nil:
+		return p.closeCause()
+	}
+	return nil
+}
+
+// closeCause is the error of a closed pool. After the end of Config.Context, programs look for context.Canceled.
+func (p *pool) closeCause() error {
+	if p.shared.Conn.DefaultCtx().Err() != nil {
 		return fmt.Errorf("%w: %w", ErrClosed, context.Canceled)
 	}
 	return ErrClosed

@@ -1,11 +1,11 @@
 package lease
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	v3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency/internal/contexts"
 	"example.com/etcd/concurrency/internal/retry"
@@ -47,16 +47,8 @@ func (l *Lease) Verify(ctx context.Context) error {
 	if l.Err() != nil {
 		return ErrSessionExpired
 	}
-	resp, err := Do(ctx, l, func(ctx context.Context) (*v3.LeaseTimeToLiveResponse, error) {
-		return callOptional(func() (*v3.LeaseTimeToLiveResponse, error) { return l.shared.Conn.Lease().TimeToLive(ctx, l.id) })
-	})
-	switch {
-	case err == nil && resp.TTL < 0: // the lease does not exist
-		l.MarkGone()
-	case ctx.Err() != nil:
-		return ctx.Err()
-	}
-	return ErrSessionExpired
+	_, _ = Do(ctx, l, l.timeToLive)
+	return cmp.Or(ctx.Err(), ErrSessionExpired)
 }
 
 // DoDespiteLoss is [Do] for a request that matters even if the session has given its lease up, because the lease

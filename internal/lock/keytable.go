@@ -19,6 +19,8 @@ type keyTable struct {
 	peers  *tablesByClient             // all tables of the lease; guarded by tables.mu
 	heir   atomic.Pointer[lease.Lease] // of the latest session that has adopted the lease, or nil
 
+	inherited atomic.Pointer[Ticket] // the latest that was found to be no lookalike, see [participant.isLookalike]
+
 	clientID, firstSuffix string // see suffix.go
 	local                 localQueues
 	undecided             undecided

@@ -42,6 +42,9 @@ func (m *Map[K, V]) Get(key K, fresh func() *V) *V {
 // Load returns the value of the key, or nil if there is none.
 func (m *Map[K, V]) Load(key K) *V { return m.ptrs[key].Value() }
 
+// Delete removes the key.
+func (m *Map[K, V]) Delete(key K) { delete(m.ptrs, key) }
+
 // All returns the values that are still alive, with their keys.
 func (m *Map[K, V]) All() iter.Seq2[K, *V] {
 	return func(yield func(K, *V) bool) {

@@ -15,6 +15,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 // chosenIDs are IDs that etcd never chooses for a lease, but grants to a program that asks for them.
@@ -144,6 +145,23 @@ func TestLeaseID_IsPartOfAnotherName(t *testing.T) {
 		_, err = c.Delete(ctx, name+"/", clientv3.WithPrefix())
 		require.NoError(t, err)
 		require.NoError(t, promptly(t, call))
+	})
+}
+
+func TestLeaseID_IsCheckedOnceForAnInheritedMultiMutex(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, network := remote(b)
+		var names []string
+		for i := range 30 {
+			names = append(names, fmt.Sprint("jobs", i))
+		}
+		other, _ := b.Client("former")
+		former := session(t, other)
+		require.NoError(t, concurrency.NewMultiMutex(former, names...).Lock(t.Context()))
+		other.Close()
+		m := concurrency.NewMultiMutex(session(t, c, concurrency.WithLease(former.Lease())), names...)
+		network.SetRoundTrip(virtual.RoundTrip{Min: 20 * time.Millisecond, Max: 20 * time.Millisecond})
+		require.NoError(t, within(t, 200*time.Millisecond, func() error { return m.Lock(t.Context()) }))
 	})
 }
 

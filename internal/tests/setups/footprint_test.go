@@ -5,8 +5,10 @@ import (
 	"runtime"
 	"testing"
 	"time"
+	"weak"
 
 	"github.com/stretchr/testify/assert"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/tests/library"
@@ -73,3 +75,22 @@ func (s *server) footprint(lib library.Library, v variant) footprint {
 
 // idle lets virtual time pass until what is kept for later calls has been given up.
 func idle() { time.Sleep(2 * time.Minute) }
+
+// closedClients are the clients of programs that have ended. Every setup checks that they can be collected.
+type closedClients []weak.Pointer[clientv3.Client]
+
+func (all closedClients) retained() (n int) {
+	for _, c := range all {
+		if c.Value() != nil {
+			n++
+		}
+	}
+	return n
+}
+
+// awaitCollection collects what only timers and pools have kept. A sync.Pool needs two collections.
+func awaitCollection() {
+	idle()
+	runtime.GC()
+	runtime.GC()
+}

@@ -6,6 +6,9 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"weak"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 // An outcome is what a run has done and left behind.
@@ -16,6 +19,7 @@ type outcome struct {
 	renewals     int
 	warnings     []string
 	goroutines   []string // their stacks
+	client       weak.Pointer[clientv3.Client]
 }
 
 type result struct {

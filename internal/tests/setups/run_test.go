@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing/synctest"
 	"time"
+	"weak"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
@@ -50,10 +51,13 @@ type run struct {
 	outcome  outcome
 }
 
+type runKey struct{}
+
 // start returns a run whose client is ready for a program.
 func (s *server) start(lib library.Library, v variant) *run {
 	core, log := observer.New(zap.WarnLevel)
-	r := &run{server: s, lib: lib, ctx: s.t.Context(), passCtx: v.passCtx, change: v.midway, log: log}
+	r := &run{server: s, lib: lib, passCtx: v.passCtx, change: v.midway, log: log}
+	r.ctx = context.WithValue(s.t.Context(), runKey{}, r) // so that whoever keeps a context keeps the client
 	r.config = clientv3.Config{
 		Endpoints: []string{endpoint},
 		Logger:    zap.New(core),
@@ -75,6 +79,7 @@ func (s *server) play(lib library.Library, v variant, p program) outcome {
 	r.exit()
 
 	o := r.outcome
+	o.client = weak.Make(r.client)
 	o.keys, o.leases = s.deleteKeys(home), s.revokeLeases()
 	o.renewals, o.requests = s.requests.take()
 	o.goroutines = goroutinesSince(before)

@@ -69,12 +69,14 @@ func TestSetups(t *testing.T) {
 func (s setup) compare(srv *server) {
 	t := srv.t
 	var upstreamFailures []string
+	var theirClients, ourClients closedClients
 	kinds := s.allAccepted()
 	seen := make([]bool, len(kinds))
 	for _, v := range s.variants() {
 		for _, p := range programs {
 			upstream := srv.play(library.Upstream, v, p)
 			here := srv.play(library.Here, v, p)
+			theirClients, ourClients = append(theirClients, upstream.client), append(ourClients, here.client)
 			upstreamFailures = append(upstreamFailures, upstream.failures()...)
 			for _, d := range worse(here, upstream) {
 				i := slices.IndexFunc(kinds, func(a accepted) bool { return a.matches(p.name, d) })
@@ -87,6 +89,8 @@ func (s setup) compare(srv *server) {
 			}
 		}
 	}
+	awaitCollection()
+	assert.LessOrEqual(t, ourClients.retained(), theirClients.retained(), "closed clients that are still in memory")
 	if s.breaks {
 		assert.NotEmpty(t, upstreamFailures, "the row says that calls fail with upstream's package")
 	} else {
