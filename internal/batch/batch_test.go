@@ -203,7 +203,7 @@ func TestBatcher_CallerGivesUp(t *testing.T) {
 func TestBatcher_CallerMissesItsResult(t *testing.T) {
 	runBusy(t, func(t *testing.T, f *fixture) {
 		c := &call{Call: f.put("a/")}
-		require.NoError(t, sendTogether(t.Context(), []*call{c}))
+		require.NoError(t, f.sendTogether(t.Context(), []*call{c}))
 		require.Positive(t, c.sent.Load(), "so it is uncertain")
 		require.False(t, c.outcome().Uncertain)
 	})

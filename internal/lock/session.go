@@ -82,7 +82,7 @@ func (g *SessionGroup) newSession(l *lease.Lease, identity string) Session {
 	}
 	return Session{
 		lease: l, id: l.ID(), hexID: HexID(l.ID()), identity: identity,
-		table: table, sweeper: &sweeper{}, searches: &searches{}, group: g, mutexes: mutexBatcherOf(l),
+		table: table, sweeper: &sweeper{}, searches: &searches{}, group: g, mutexes: mutexBatcherOf(l.PerClient()),
 	}
 }
 

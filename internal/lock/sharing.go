@@ -3,11 +3,9 @@ package lock
 import (
 	"context"
 	"sync"
-	"time"
 	"weak"
 
 	"example.com/etcd/concurrency/internal/batch"
-	"example.com/etcd/concurrency/internal/lease"
 	"example.com/etcd/concurrency/internal/perclient"
 	"example.com/etcd/concurrency/internal/rawclient"
 	"example.com/etcd/concurrency/internal/weakmap"
@@ -20,8 +18,8 @@ const (
 	sharesNothing sharing = iota
 	// sharesInGroup is for Locks and cleanups, whose requests may carry the context values of another call, or none.
 	sharesInGroup
-	// sharesUnseen is for a Mutex, which has never said so. It shares with the others of its client, but only if
-	// the program can't tell.
+	// sharesUnseen is for a Mutex. Programs written for upstream expect each request to have the context values of
+	// its call, so it shares with the other Mutexes of its client only if no code of the program sees the requests.
 	sharesUnseen
 )
 
@@ -38,7 +36,7 @@ func (p participant) batcher() *batch.Batcher {
 
 // call returns a call that applies the operations if the guards are true.
 func (p participant) call(ops []rawclient.Op, guards ...rawclient.Guard) batch.Call {
-	call := batch.Call{Lease: p.lease(), Prefix: p.prefix, Guards: guards, Ops: ops, OwnHook: p.sharing == sharesUnseen}
+	call := batch.Call{Lease: p.lease(), Prefix: p.prefix, Guards: guards, Ops: ops}
 	if len(ops) == 1 && ops[0].Kind == rawclient.Delete {
 		call.Prefix = ops[0].Key // a leftover may be in another queue
 	}
@@ -65,20 +63,14 @@ func (p participant) mayFindKey(key string) (likely bool) {
 	return likely || p.lease().AdoptedAt() != 0 && !u.short.Load() && u.n.Load() < minFreeOnAdopted
 }
 
-// mutexBatchers has the batchers of Mutexes, for as long as a session refers to them.
+// mutexBatchers has the batcher for the Mutexes of each client, for as long as a session refers to it.
 var mutexBatchers struct {
 	mu sync.Mutex
-	of weakmap.Map[batcherKey, batch.Batcher]
+	of weakmap.Map[weak.Pointer[perclient.State], batch.Batcher]
 }
 
-// A batcherKey is what the calls of a batch have in common. The timeout decides when its request is hedged.
-type batcherKey struct {
-	client          weak.Pointer[perclient.State]
-	failoverTimeout time.Duration
-}
-
-func mutexBatcherOf(l *lease.Lease) *batch.Batcher {
+func mutexBatcherOf(client *perclient.State) *batch.Batcher {
 	mutexBatchers.mu.Lock()
 	defer mutexBatchers.mu.Unlock()
-	return mutexBatchers.of.Get(batcherKey{weak.Make(l.PerClient()), l.FailoverTimeout()}, func() *batch.Batcher { return new(batch.Batcher) })
+	return mutexBatchers.of.Get(weak.Make(client), func() *batch.Batcher { return &batch.Batcher{Transparent: true} })
 }
