@@ -12,35 +12,55 @@ import (
 type background struct {
 	running sync.WaitGroup
 	closed  bool            // no more work may start
-	ctx     context.Context // of the work; nil until there is some
+	ctx     context.Context // see [Lease.Working]; nil until somebody asks
 	cancel  context.CancelFunc
 }
 
 // Go runs work on a goroutine for which [Lease.Close] waits, and closes the channel when
 // work has returned. Once Close has stopped the work, it only closes the channel.
 //
-// The context of work is canceled only by Close or when the client is closed, because keys that
+// The context of work is canceled only with [Lease.Working] or when the client is closed, because keys that
 // are left behind block others for as long as the lease lives.
 func (l *Lease) Go(work func(ctx context.Context)) <-chan struct{} {
-	done := make(chan struct{})
+	done, working := make(chan struct{}), l.Working()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.background.closed {
 		close(done)
 		return done
 	}
-	if l.background.ctx == nil {
-		l.background.ctx, l.background.cancel = context.WithCancel(context.Background())
-	}
 	l.beginUseLocked()
 	l.background.running.Go(func() {
 		defer close(done)
 		defer l.EndUse()
-		ctx, cancel := contexts.Join(l.Conn().Ctx(), l.background.ctx)
+		ctx, cancel := contexts.Join(l.Conn().Ctx(), working)
 		defer cancel()
 		work(ctx)
 	})
 	return done
+}
+
+// Working returns a context that is canceled when the background work has to stop, see [Lease.limitWork].
+func (l *Lease) Working() context.Context {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.background.ctx == nil {
+		l.background.ctx, l.background.cancel = context.WithCancel(context.Background())
+	}
+	return l.background.ctx
+}
+
+// limitWork decides what runs after Close. Nothing does if a revocation deletes the keys, or if another client
+// may continue with them, because a retry could then hit its ticket. Otherwise the deletions and the reads that
+// look for late joins go on for a TTL, by which time the lease has expired, unless etcd was down.
+func (l *Lease) limitWork(revokes bool) {
+	l.Working()
+	if !revokes && !l.MayBeHandedOn() {
+		time.AfterFunc(l.TTL(), l.background.cancel)
+		return
+	}
+	l.refuseWork()
+	l.background.cancel()
 }
 
 // refuseWork makes [Lease.Go] start nothing any more.
@@ -48,14 +68,6 @@ func (l *Lease) refuseWork() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.background.closed = true
-}
-
-// cancelWork is refuseWork, and also cancels the work that is running.
-func (l *Lease) cancelWork() {
-	l.refuseWork()
-	if l.background.cancel != nil {
-		l.background.cancel()
-	}
 }
 
 // BeginUse records a user of the lease: the open session, a call of a lock, or background work. While

@@ -108,8 +108,7 @@ func (l *Lease) Orphan() {
 // only the revocation; the rest is canceled and returns promptly.
 //
 // If ctx or Config.Ctx is done already, no revocation will delete the keys. So the calls and the background work
-// get the grace period to do that, in case the program is about to exit. They go on afterwards, unless the lease
-// may be handed on: a retry could then hit a ticket with which another client has continued.
+// get the grace period to do that, in case the program is about to exit.
 func (l *Lease) Close(ctx context.Context, grace time.Duration) error {
 	defer l.trace.Wait() // no hook is called after Close
 	revokes, again := ctx.Err() == nil && l.parent.Err() == nil, l.Closed()
@@ -122,8 +121,8 @@ func (l *Lease) Close(ctx context.Context, grace time.Duration) error {
 	if !revokes && !again {
 		l.awaitUnused(grace)
 	}
-	if revokes || l.MayBeHandedOn() {
-		l.cancelWork()
+	l.limitWork(revokes)
+	if l.Working().Err() != nil {
 		l.background.running.Wait()
 	}
 	l.keptWatch.Close()

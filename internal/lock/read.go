@@ -7,7 +7,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	v3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency/internal/lease"
 )
@@ -67,23 +66,33 @@ func (p participant) readAhead(ctx context.Context, mine Ticket) (snapshot, erro
 // read reads the ranges at one revision, without tickets newer than upTo, if that is not 0. The
 // read is linearizable.
 func (p participant) read(ctx context.Context, ranges []keyRange, upTo int64) ([][]*mvccpb.KeyValue, *pb.ResponseHeader, error) {
-	l := p.lease()
-	if len(ranges) == 1 {
-		resp, err := lease.Do(ctx, l, func(ctx context.Context) (*v3.GetResponse, error) {
-			return l.Conn().KV().Get(ctx, ranges[0].from, ranges[0].upTo(upTo)...)
-		})
-		if err != nil {
-			return nil, nil, err
+	r, err := lease.Do(ctx, p.lease(), p.reader(ranges, upTo))
+	return r.keys, r.header, err
+}
+
+// A reading is the keys that one request has read, for each of its ranges.
+type reading struct {
+	keys   [][]*mvccpb.KeyValue
+	header *pb.ResponseHeader
+}
+
+// reader returns a function that sends one request for [participant.read].
+func (p participant) reader(ranges []keyRange, upTo int64) func(context.Context) (reading, error) {
+	return func(ctx context.Context) (reading, error) {
+		kv := p.lease().Conn().KV()
+		if len(ranges) == 1 {
+			resp, err := kv.Get(ctx, ranges[0].from, ranges[0].upTo(upTo)...)
+			if err != nil {
+				return reading{}, err
+			}
+			return reading{[][]*mvccpb.KeyValue{resp.Kvs}, resp.Header}, nil
 		}
-		return [][]*mvccpb.KeyValue{resp.Kvs}, resp.Header, nil
+		resp, err := kv.Txn(ctx).Then(reads(ranges, upTo)...).Commit()
+		if err != nil {
+			return reading{}, err
+		}
+		return reading{keysOf(resp.Responses), resp.Header}, nil
 	}
-	resp, err := lease.Do(ctx, l, func(ctx context.Context) (*v3.TxnResponse, error) {
-		return l.Conn().KV().Txn(ctx).Then(reads(ranges, upTo)...).Commit()
-	})
-	if err != nil {
-		return nil, nil, err
-	}
-	return keysOf(resp.Responses), resp.Header, nil
 }
 
 // inAllQueues reports whether the keys that were read include the ticket in each of its queues.

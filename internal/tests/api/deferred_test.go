@@ -108,3 +108,51 @@ func TestDeferredClose_LeavesACleanupToOutlastAnOutage(t *testing.T) {
 		require.Empty(t, etcdtest.Keys(t, h.outside, h.name))
 	})
 }
+
+// lateJoin has a call give up on a join that reaches the server two seconds after Close.
+func (h handler) lateJoin(t *testing.T) {
+	t.Helper()
+	quick := virtual.RoundTrip{Min: 10 * time.Millisecond, Max: 10 * time.Millisecond}
+	h.network.SetRoundTrip(virtual.RoundTrip{Min: 6 * time.Second, Max: 6 * time.Second})
+	time.AfterFunc(time.Millisecond, func() { h.network.SetRoundTrip(quick) })
+	time.AfterFunc(time.Second, h.cancel)
+	require.ErrorIs(t, h.take(h.ctx), context.Canceled)
+	require.Equal(t, context.Canceled, within(t, 100*time.Millisecond, h.close))
+}
+
+func TestDeferredClose_FindsALateJoin(t *testing.T) {
+	eachHandler(t, func(t *testing.T, h handler) {
+		h.lateJoin(t)
+		time.Sleep(2100 * time.Millisecond)
+		require.NotEmpty(t, etcdtest.Keys(t, h.outside, h.name), "the join has arrived")
+		time.Sleep(2 * time.Second)
+		require.Empty(t, etcdtest.Keys(t, h.outside, h.name))
+	})
+}
+
+func TestDeferredClose_SendsNothingAfterATTL(t *testing.T) {
+	eachHandler(t, func(t *testing.T, h handler) {
+		require.NoError(t, h.take(h.ctx))
+		outage := h.faults.HoldAll(fault.Txn)
+		defer outage.Open()
+		h.cancel()
+		require.ErrorIs(t, h.giveBack(h.ctx), context.Canceled)
+		require.Equal(t, context.Canceled, h.close())
+		time.Sleep(h.session.TTL() + time.Second)
+		h.faults.Reset()
+		time.Sleep(time.Hour)
+		require.Zero(t, h.faults.Count(fault.Txn))
+	})
+}
+
+func TestDeferredClose_LooksForALateJoinForATTL(t *testing.T) {
+	eachHandler(t, func(t *testing.T, h handler) {
+		h.lateJoin(t)
+		h.faults.Reset()
+		time.Sleep(h.session.TTL() + time.Second)
+		require.LessOrEqual(t, h.faults.Count(fault.Get)+h.faults.Count(fault.Txn), 12)
+		h.faults.Reset()
+		time.Sleep(time.Hour)
+		require.Zero(t, h.faults.Count(fault.Get)+h.faults.Count(fault.Txn))
+	})
+}
