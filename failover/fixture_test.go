@@ -267,8 +267,8 @@ func (s heldStream) SendMsg(msg any) error {
 	if err := s.member.hold(s.Context(), s.kind+" response"); err != nil {
 		return err
 	}
-	if header := msg.(response).GetHeader(); header != nil {
-		header.MemberId = s.member.id
+	if resp, ok := msg.(response); ok && resp.GetHeader() != nil {
+		resp.GetHeader().MemberId = s.member.id
 	}
 	return s.ServerStream.SendMsg(msg)
 }

@@ -2,6 +2,8 @@ package failover_test
 
 import (
 	"context"
+	"errors"
+	"net"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -12,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/failover"
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
@@ -141,6 +144,18 @@ func (c *cluster) restartAll(during func()) {
 	for _, m := range c.members {
 		m.start(c.etcd)
 	}
+}
+
+func TestPassword_FailedLoginSaysWhyThereIsNoConnection(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		refuse := func(context.Context, string) (net.Conn, error) { return nil, errors.New("the certificate is not trusted") }
+		_, err := clientv3.New(clientv3.Config{
+			Endpoints: endpoints(c.members...), Username: "user", Password: "secret", DialTimeout: time.Second, Logger: c.logger,
+			DialOptions: append(failover.DialOptions(), grpc.WithContextDialer(refuse)),
+		})
+		require.Error(t, err)
+		require.Contains(t, c.warnings.All()[0].ContextMap()["error"], "not trusted")
+	})
 }
 
 func TestPassword_LoginsWithOtherCredentialsAreNotShared(t *testing.T) {

@@ -1,6 +1,7 @@
 package failover_test
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"testing"
@@ -83,6 +84,16 @@ func TestStay_RequestThatIsSlowByNature(t *testing.T) {
 		"read-only Txn": do(clientv3.OpTxn(nil, []clientv3.Op{readAll}, nil)),
 		"DeleteRange":   do(deleteAll),
 		"Txn":           do(clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpTxn(nil, nil, []clientv3.Op{deleteAll})}, nil)),
+		"RangeStream": func(ctx context.Context, client *clientv3.Client) error {
+			chunks, err := client.GetStream(ctx, "k", clientv3.WithPrefix())
+			if err != nil {
+				return err
+			}
+			for chunk := range chunks {
+				err = cmp.Or(err, chunk.Err())
+			}
+			return cmp.Or(err, ctx.Err())
+		},
 		"Compact": func(ctx context.Context, client *clientv3.Client) error {
 			_, err := client.Compact(ctx, 1)
 			return err

@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc/balancer"
 	"google.golang.org/grpc/balancer/base"
@@ -19,7 +20,7 @@ type builder struct{}
 func (builder) Name() string { return balancerName }
 
 func (builder) Build(cc balancer.ClientConn, opts balancer.BuildOptions) balancer.Balancer {
-	s := &selector{watches: map[balancer.SubConn]*settled{}, strays: map[*call]struct{}{}}
+	s := &selector{watches: map[balancer.SubConn]*settled{}, strays: map[*call]struct{}{}, shown: time.Now()}
 	s.probe, s.readHeader = s.sendProbe, s.sendEmptyTxn
 	return &connections{base.NewBalancerBuilder(balancerName, picker{s}, base.Config{}).Build(cc, opts), s}
 }
@@ -62,9 +63,6 @@ func (p picker) Build(info base.PickerBuildInfo) balancer.Picker {
 
 func (p picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 	st, detach := p.selector.route(callOf(info.Ctx))
-	if info.FullMethodName == "/etcdserverpb.Auth/Authenticate" {
-		p.selector.logsIn.Store(true)
-	}
 	if !timed(info.FullMethodName) {
 		return balancer.PickResult{SubConn: st.conn, Done: func(balancer.DoneInfo) { detach() }}, nil
 	}
@@ -73,8 +71,11 @@ func (p picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 		detach()
 		if done.Err == nil && !done.BytesSent { // the connection was lost, and gRPC picks again
 			response.stop()
-		} else {
-			response.end(done.Err)
+			return
+		}
+		response.end(done.Err)
+		if done.Err == nil {
+			p.selector.noteUse()
 		}
 	}}, nil
 }

@@ -7,6 +7,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"example.com/etcd/concurrency/internal/rawclient"
 )
 
 // errBrokenOff looks like a lost connection, after which the library and etcd's client send again.
@@ -29,6 +31,7 @@ type route struct {
 	selector *selector
 	stay     *stay
 	detach   func() bool // keeps the call from being broken off with its group, unless that has begun
+	token    string      // with which a stream is opened
 }
 
 // left reports whether the client has moved since.
@@ -54,14 +57,14 @@ func (s *selector) route(c *call) (st *stay, detach func() bool) {
 	if c == nil {
 		return s.current.Load(), func() bool { return false }
 	}
-	group := &s.inFlight.requests
+	group, token := &s.inFlight.requests, ""
 	if c.isStream {
-		group = &s.inFlight.streams
+		group, token = &s.inFlight.streams, rawclient.Token(s.current.Load().conn)
 	}
 	brokenOff := group.join() // first, or a call could go to the old member and miss the move
 	st = s.current.Load()
 	detach = context.AfterFunc(brokenOff, func() { c.cancel(errBrokenOff) })
-	c.route.Store(&route{s, st, detach})
+	c.route.Store(&route{s, st, detach, token})
 	return st, detach
 }
 

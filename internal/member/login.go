@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
 )
 
@@ -46,7 +47,8 @@ func (all *logins) intercept(
 ) error {
 	user, isLogin := req.(*pb.AuthenticateRequest)
 	result, ok := resp.(*pb.AuthenticateResponse)
-	if !isLogin || !ok {
+	// gRPC says why there is no connection only to the request whose deadline passes, so then each sends its own.
+	if !isLogin || !ok || cc.GetState() != connectivity.Ready {
 		return invoke(ctx, method, req, resp, cc, opts...)
 	}
 	send := func(ctx context.Context, resp *pb.AuthenticateResponse) error {

@@ -7,7 +7,7 @@
 //
 // stay.go, selector.go, compare.go, inflight.go and watches.go decide, and need no connection. balancer.go and
 // probe.go connect them to gRPC. request.go, login.go and stream.go have the interceptors, and call.go links
-// those to the balancer. token.go keeps a stream usable that has stayed behind.
+// those to the balancer. spares.go keeps the auth token valid on the other members, and token.go that of a stream.
 package member
 
 import (

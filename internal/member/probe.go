@@ -26,8 +26,8 @@ func (s *selector) sendProbe(ctx context.Context, conn balancer.SubConn) bool {
 }
 
 // sendEmptyTxn asks a member for nothing but a header, which a probe without permission doesn't get.
-func (s *selector) sendEmptyTxn(ctx context.Context, conn balancer.SubConn) {
-	_ = s.invoke(ctx, conn, "/etcdserverpb.KV/Txn", new(pb.TxnRequest), new(pb.TxnResponse))
+func (s *selector) sendEmptyTxn(ctx context.Context, conn balancer.SubConn) error {
+	return s.invoke(ctx, conn, "/etcdserverpb.KV/Txn", new(pb.TxnRequest), new(pb.TxnResponse))
 }
 
 // invoke sends a request to one member. It passes no interceptor, so it causes no login and no warning of the

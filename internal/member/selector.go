@@ -23,8 +23,9 @@ const (
 
 // member is a member to which the client has a connection.
 type member struct {
-	conn balancer.SubConn
-	left time.Time // when the client last moved away from it
+	conn    balancer.SubConn
+	left    time.Time // when the client last moved away from it
+	refused string    // the token that it has refused, see spares.go
 }
 
 func (m member) avoided() bool { return time.Since(m.left) < avoidFor }
@@ -37,12 +38,12 @@ func notAvoided(members []member) []member {
 // A selector chooses the member that a client uses.
 type selector struct {
 	probe      prober
-	readHeader func(context.Context, balancer.SubConn) // for the term and the ID of the member in use
+	readHeader func(context.Context, balancer.SubConn) error // for the term and the ID of the member in use
 
 	current  atomic.Pointer[stay] // nil before the first connection
 	inFlight inFlight
 	running  sync.WaitGroup
-	logsIn   atomic.Bool // the client has a password
+	used     atomic.Bool // there has been a response since the token was shown
 
 	mu           sync.Mutex // guards the fields below, and changes of current
 	members      []member
@@ -50,6 +51,7 @@ type selector struct {
 	watches      map[balancer.SubConn]*settled
 	strays       map[*call]struct{} // see [selector.dropWatches]
 	watchesMoved time.Time          // when settled ones were last broken off
+	shown        time.Time          // when the token was last shown
 }
 
 // setConnected tells the selector to which members the client has a connection.
@@ -61,7 +63,7 @@ func (s *selector) setConnected(conns []balancer.SubConn) {
 	for i, conn := range conns {
 		members[i].conn = conn
 		if known := s.index(conn); known >= 0 {
-			members[i].left = s.members[known].left
+			members[i] = s.members[known]
 		}
 	}
 	s.members = members
@@ -109,7 +111,7 @@ func (s *selector) restart() {
 	var ctx context.Context
 	ctx, s.stop = context.WithCancel(context.Background())
 	if len(s.strays) > 0 && st.memberID.Load() == 0 {
-		s.running.Go(func() { s.readHeader(ctx, st.conn) })
+		s.running.Go(func() { _ = s.readHeader(ctx, st.conn) })
 	}
 	others := slices.DeleteFunc(slices.Clone(s.members), func(m member) bool { return m.conn == st.conn })
 	if len(others) > 0 { // a suspicion is kept until there is a choice
@@ -152,7 +154,7 @@ func (s *selector) rest(ctx context.Context, st *stay, took time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, min(max(4*took, minRest), maxRest))
 	defer cancel()
 	if took > headStart { // the probe may have waited for an election
-		s.readHeader(ctx, st.conn)
+		_ = s.readHeader(ctx, st.conn)
 	}
 	for ctx.Err() == nil && time.Since(began) < max(4*time.Duration(st.usual.Load()), minRest) {
 		retry.Sleep(ctx, minRest)

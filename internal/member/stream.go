@@ -26,8 +26,8 @@ func resumable(method string) bool {
 func interceptStream(
 	ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
-	if !resumable(method) {
-		return open(ctx, desc, cc, method, opts...)
+	if !resumable(method) { // such as that of GetStream, which takes as long as its reader needs
+		return open(context.WithValue(ctx, lengthyKey{}, true), desc, cc, method, opts...)
 	}
 	c := newCall(ctx, true)
 	opened, err := open(c.ctx, desc, cc, method, opts...)
@@ -37,7 +37,7 @@ func interceptStream(
 	}
 	// The library's own streams start over in the present.
 	s := &stream{ClientStream: opened, call: c, settles: method == watchMethod && !contexts.IsRepeatable(ctx)}
-	if r := c.route.Load(); s.settles && r != nil && r.selector.logsIn.Load() {
+	if r := c.route.Load(); s.settles && r != nil && r.token != "" {
 		s.ClientStream = keepToken(opened, c)
 	}
 	return s, nil
@@ -110,8 +110,10 @@ func (s *stream) received(err error) {
 	}
 	switch {
 	case r == nil:
+	case err == nil && !s.settles:
+		r.selector.noteUse()
 	case err == nil:
-		if s.settles && !s.answered {
+		if !s.answered {
 			r.selector.settle(s.call, r)
 		}
 	case !memberAtFault(err):

@@ -9,16 +9,18 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
+	"example.com/etcd/concurrency/internal/rawclient"
 	"example.com/etcd/concurrency/internal/retry"
 )
 
 // A member checks each new watch against the token with which its stream was opened, and keeps a default token
-// alive only while it sees it. After a move, no request shows that token to the member any more.
+// alive only while it sees it. After a move or another login, no request shows that token to the member any more.
 
-// pingEvery is short because the client doesn't know how long its token lives.
+// pingEvery is the pause after a move. It is short because the client doesn't know how long its token lives, and has
+// made the token's life depend on it. After a login, which also happens without a move, the pause is showEvery.
 const pingEvery = 2 * time.Second
 
-// A tokenStream keeps the token of a stream of watches alive after the client has moved. It pings: it asks for a
+// A tokenStream keeps the token of a stream of watches alive when nothing else does. It pings: it asks for a
 // watch of no keys, which the member refuses after it has looked at the token.
 //
 // If the token expires all the same, as a JWT does, the next new watch breaks the stream off. etcd's client
@@ -38,14 +40,20 @@ type tokenStream struct {
 
 func keepToken(opened grpc.ClientStream, c *call) *tokenStream {
 	s := &tokenStream{ClientStream: opened, call: c}
-	go func() {
-		for retry.Sleep(c.ctx, pingEvery); c.ctx.Err() == nil; retry.Sleep(c.ctx, pingEvery) {
-			if c.route.Load().left() {
-				s.ping()
-			}
-		}
-	}()
+	if extensible(c.route.Load().token) {
+		go s.keepPinging(c.route.Load())
+	}
 	return s
+}
+
+func (s *tokenStream) keepPinging(r *route) {
+	for last := time.Now(); s.call.ctx.Err() == nil; {
+		retry.Sleep(s.call.ctx, pingEvery)
+		if r.left() || time.Since(last) >= showEvery && rawclient.Token(r.stay.conn) != r.token {
+			s.ping()
+			last = time.Now()
+		}
+	}
 }
 
 func (s *tokenStream) ping() {
@@ -56,7 +64,8 @@ func (s *tokenStream) ping() {
 	s.pinged = s.pinged || due
 	s.mu.Unlock()
 	if due {
-		noKeys := &pb.WatchCreateRequest{Key: []byte(probeKey), RangeEnd: []byte(probeKey)}
+		// Before etcd 3.5.6, a refusal silences the watch that has the ID of the request, and the first one has 0.
+		noKeys := &pb.WatchCreateRequest{Key: []byte(probeKey), RangeEnd: []byte(probeKey), WatchId: -1}
 		// After an error, RecvMsg has the reason.
 		_ = s.ClientStream.SendMsg(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: noKeys}})
 	}
