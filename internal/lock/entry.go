@@ -178,7 +178,7 @@ func (e *Entry) joinInPlaceOf(ctx context.Context, former *heldTicket) (applied 
 	// The key may exist even if the client panics, or if the request is refused because a proxy has repeated it.
 	e.queue.mine = Ticket{Key: e.txn.key}
 	version := e.keyVersion(e.txn.key)
-	r := e.sendDeletion(ctx, former.Ticket, &former.deletions, e.txn.then(), e.txn.keyIsAbsent())
+	r := e.sendDeletion(ctx, former.Ticket, &former.deletions, e.txn.then(), rawclient.Guard{Key: e.txn.key})
 	if r.Uncertain {
 		e.expectLateJoin()
 	}

@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	v3 "go.etcd.io/etcd/client/v3"
 
+	"example.com/etcd/concurrency/internal/batch"
 	"example.com/etcd/concurrency/internal/rawclient"
 )
 
@@ -62,31 +63,25 @@ func (j joinTxn) withoutReads() joinTxn {
 // Once a try has seen room, it puts its key in any case, and the response shows who came first. One that
 // was too late deletes its key, and counts as a waiter until then. That is why a full semaphore is
 // not tried in this way: callers that try all the time would keep each other from released permits.
-func (j joinTxn) conditions() (cmps []v3.Cmp) {
+func (j joinTxn) conditions() (guards []rawclient.Guard) {
 	unchanged := j.onlyIfFree && (j.roomAt == 0 || j.rule.Limit == 0)
 	if !unchanged || !j.rule.includesOwnKey() {
 		for _, key := range j.keys {
-			cmps = append(cmps, v3.Compare(v3.CreateRevision(key), "=", 0))
+			guards = append(guards, rawclient.Guard{Key: key})
 		}
 	}
 	if unchanged {
 		for _, r := range j.relevant {
-			cmps = append(cmps, r.noneNewerThan(j.roomAt))
+			guards = append(guards, rawclient.Guard{Key: r.from, End: r.end, Rev: j.roomAt + 1, Before: true})
 		}
 	}
-	return cmps
+	return guards
 }
-
-// keyIsAbsent returns the condition of a join that waits in one queue, in the form that a batch takes.
-func (j joinTxn) keyIsAbsent() rawclient.Guard { return rawclient.Guard{Key: j.key} }
 
 // then returns the operations that join the queues. The reads come first, so that for a free lock
 // the server only looks at its index.
 func (j joinTxn) then() []rawclient.Op {
-	ops := make([]rawclient.Op, 0, len(j.relevant)+len(j.keys))
-	for _, r := range j.relevant {
-		ops = append(ops, rawclient.Op{Kind: rawclient.Read, Key: r.from, End: r.end, Newest: r.newest})
-	}
+	ops := j.appendReads(make([]rawclient.Op, 0, len(j.relevant)+len(j.keys)))
 	for _, key := range j.keys {
 		ops = append(ops, rawclient.Op{Kind: rawclient.Put, Key: key, Value: j.value, Lease: j.leaseID})
 	}
@@ -100,17 +95,24 @@ func (j joinTxn) then() []rawclient.Op {
 }
 
 // otherwise returns the operations for a join whose conditions are false.
-func (j joinTxn) otherwise() []v3.Op {
-	ops := make([]v3.Op, 0, len(j.keys)+1)
+func (j joinTxn) otherwise() []rawclient.Op {
+	ops := make([]rawclient.Op, 0, len(j.keys)+1)
 	for _, key := range j.keys {
-		ops = append(ops, withRange(getKey, key, ""))
+		ops = append(ops, rawclient.Op{Kind: rawclient.Get, Key: key})
 	}
 	switch {
 	case j.relevant == nil:
 	case j.rule == Rule{}: // the session may own already, and then its key is the oldest
-		ops = append(ops, withRange(getOldest, j.prefix, j.relevant[0].end))
+		ops = append(ops, rawclient.Op{Kind: rawclient.Read, Key: j.prefix, End: j.relevant[0].end, Oldest: true})
 	case j.onlyIfFree:
-		ops = append(ops, reads(j.relevant, 0)...)
+		ops = j.appendReads(ops)
+	}
+	return ops
+}
+
+func (j joinTxn) appendReads(ops []rawclient.Op) []rawclient.Op {
+	for _, r := range j.relevant {
+		ops = append(ops, rawclient.Op{Kind: rawclient.Read, Key: r.from, End: r.end, Newest: r.newest})
 	}
 	return ops
 }
@@ -120,8 +122,8 @@ func (j joinTxn) otherwise() []v3.Op {
 // If the participant's key existed before, after also returns that key. Then nothing is known of the
 // tickets ahead, unless it is the oldest. If the conditions were false and the key does not exist, the
 // snapshot has no ticket of its own, and all tickets that were read count as ahead.
-func (j joinTxn) after(resp *v3.TxnResponse) (s snapshot, found *mvccpb.KeyValue) {
-	if resp.Succeeded {
+func (j joinTxn) after(resp batch.Result) (s snapshot, found *mvccpb.KeyValue) {
+	if !resp.Refused {
 		return j.afterPut(resp.Header, resp.Responses), nil
 	}
 	s = snapshot{rule: j.rule, prefix: j.prefix, header: resp.Header}
@@ -137,7 +139,7 @@ func (j joinTxn) after(resp *v3.TxnResponse) (s snapshot, found *mvccpb.KeyValue
 		s.mine = Ticket{}
 	case j.relevant == nil:
 		s.complete = true
-	case j.rule == Rule{}:
+	case j.rule == Rule{} && len(others) > 0: // a shared request reads only the key
 		s.complete = s.mine.firstOf(others[0])
 		s.alone = resp.Responses[1].GetResponseRange().Count == 1
 	}

@@ -24,40 +24,10 @@ func (r keyRange) upTo(rev int64) []v3.OpOption {
 	}
 }
 
-// read returns the operation that reads the range, see [keyRange.upTo].
-func (r keyRange) read(rev int64) v3.Op {
-	if rev == 0 && r.newest == maxKnown+1 {
-		return withRange(getNewest, r.from, r.end)
-	}
-	return v3.OpGet(r.from, r.upTo(rev)...)
-}
-
-// The operations of a free lock are copied from these. Building them from options takes several large
-// allocations each.
-var (
-	getKey    = v3.OpGet("")
-	getNewest = v3.OpGet("", keyRange{end: "0", newest: maxKnown + 1}.upTo(0)...)
-	getOldest = v3.OpGet("", append(v3.WithFirstCreate(), v3.WithKeysOnly())...)
-)
-
-// withRange returns the operation for the range from key to end, or for the key alone if end is empty.
-func withRange(op v3.Op, key, end string) v3.Op {
-	op.WithKeyBytes([]byte(key))
-	if end != "" {
-		op.WithRangeBytes([]byte(end))
-	}
-	return op
-}
-
-// noneNewerThan is true in a transaction if no ticket in the range is newer than rev.
-func (r keyRange) noneNewerThan(rev int64) v3.Cmp {
-	return v3.Compare(v3.CreateRevision(r.from), "<", rev+1).WithRange(r.end)
-}
-
 // reads returns the operations that read the ranges.
 func reads(ranges []keyRange, rev int64) (ops []v3.Op) {
 	for _, r := range ranges {
-		ops = append(ops, r.read(rev))
+		ops = append(ops, v3.OpGet(r.from, r.upTo(rev)...))
 	}
 	return ops
 }

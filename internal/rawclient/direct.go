@@ -49,8 +49,12 @@ func (d *direct) commit(ctx context.Context, txn Txn) (*v3.TxnResponse, error) {
 }
 
 func (d *direct) compare(g Guard) *pb.Compare {
+	result := pb.Compare_EQUAL
+	if g.Before {
+		result = pb.Compare_LESS
+	}
 	return &pb.Compare{
-		Key: d.key(g.Key), RangeEnd: d.end(g.End), Target: pb.Compare_CREATE, Result: pb.Compare_EQUAL,
+		Key: d.key(g.Key), RangeEnd: d.end(g.End), Target: pb.Compare_CREATE, Result: result,
 		TargetUnion: &pb.Compare_CreateRevision{CreateRevision: g.Rev},
 	}
 }
@@ -64,9 +68,11 @@ func (d *direct) request(op Op) *pb.RequestOp {
 		del := &pb.DeleteRangeRequest{Key: d.key(op.Key)}
 		return &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: del}}
 	}
-	get := &pb.RangeRequest{Key: d.key(op.Key), RangeEnd: d.end(op.End), KeysOnly: true}
+	get := &pb.RangeRequest{Key: d.key(op.Key), RangeEnd: d.end(op.End), KeysOnly: op.Kind == Read}
 	if op.Newest > 0 {
 		get.Limit, get.SortTarget, get.SortOrder = int64(op.Newest), pb.RangeRequest_CREATE, pb.RangeRequest_DESCEND
+	} else if op.Oldest {
+		get.Limit, get.SortTarget, get.SortOrder = 1, pb.RangeRequest_CREATE, pb.RangeRequest_ASCEND
 	}
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: get}}
 }

@@ -14,10 +14,11 @@ type Txn struct {
 }
 
 // Guard is true if all keys from Key to End, or Key alone if End is empty, have the create revision
-// Rev. If there is no such key, it is true for a Rev of 0.
+// Rev. If there is no such key, its revision counts as 0.
 type Guard struct {
 	Key, End string
 	Rev      int64
+	Before   bool // the revisions have to be smaller than Rev instead
 }
 
 // Op is one operation of a [Txn].
@@ -25,6 +26,7 @@ type Op struct {
 	Kind     OpKind
 	Key, End string // End only for Read; empty for Key alone
 	Newest   int    // if positive, Read returns so many keys at most, the newest first
+	Oldest   bool   // Read returns only the oldest key
 	Value    string
 	Lease    v3.LeaseID
 }
@@ -35,6 +37,7 @@ type OpKind int
 // The kinds of operation.
 const (
 	Read OpKind = iota // keys without their values
+	Get                // one key with its value
 	Put
 	Delete
 )
@@ -48,14 +51,14 @@ func (c *Client) Commit(ctx context.Context, txn Txn) (*v3.TxnResponse, error) {
 	if len(txn.If) > 0 {
 		t = t.If(encodeAll(txn.If, Guard.public)...)
 	}
-	return t.Then(Ops(txn.Then)...).Else(Ops(txn.Else)...).Commit()
+	return t.Then(encodeAll(txn.Then, Op.public)...).Else(encodeAll(txn.Else, Op.public)...).Commit()
 }
-
-// Ops returns the client's form of the operations.
-func Ops(ops []Op) []v3.Op { return encodeAll(ops, Op.public) }
 
 func (g Guard) public() v3.Cmp {
 	cmp := v3.Compare(v3.CreateRevision(g.Key), "=", g.Rev)
+	if g.Before {
+		cmp = v3.Compare(v3.CreateRevision(g.Key), "<", g.Rev)
+	}
 	if g.End != "" {
 		return cmp.WithRange(g.End)
 	}
@@ -64,6 +67,8 @@ func (g Guard) public() v3.Cmp {
 
 func (op Op) public() v3.Op {
 	switch op.Kind {
+	case Get:
+		return v3.OpGet(op.Key)
 	case Put:
 		return v3.OpPut(op.Key, op.Value, v3.WithLease(op.Lease))
 	case Delete:
@@ -75,6 +80,8 @@ func (op Op) public() v3.Op {
 	}
 	if op.Newest > 0 {
 		opts = append(opts, v3.WithLimit(int64(op.Newest)), v3.WithSort(v3.SortByCreateRevision, v3.SortDescend))
+	} else if op.Oldest {
+		opts = append(opts, v3.WithLimit(1), v3.WithSort(v3.SortByCreateRevision, v3.SortAscend))
 	}
 	return v3.OpGet(op.Key, opts...)
 }
