@@ -5,9 +5,7 @@ import (
 	"context"
 	"errors"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	v3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
@@ -56,7 +54,6 @@ func (c *Client) ConnClosed(err error) bool {
 		return false
 	}
 	// A proxy that shuts down may pass the same error on, so the state of the connection decides if it is known.
-	service := cmp.Or(c.LeaseService(), fieldAs[pb.LeaseClient](c.innerLease(), "remote"))
-	conn := cmp.Or(fieldAs[*grpc.ClientConn](service, "cc"), c.client.ActiveConnection())
+	conn := cmp.Or(c.leaseAPI().conn, c.client.ActiveConnection())
 	return conn == nil || conn.GetState() == connectivity.Shutdown
 }

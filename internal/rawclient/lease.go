@@ -8,58 +8,71 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	v3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 )
 
-// Lease returns the client's Lease API, without retries unless [Client.LeaseRetries].
-func (c *Client) Lease() v3.Lease {
-	if c.LeaseRetries() {
-		return c.client.Lease
-	}
-	return v3.NewLeaseFromLeaseClient(leaseService{c.LeaseService()}, c.client, 0)
+// leaseAPI is what is behind one value of client.Lease. Finding that out is too slow to do for each request.
+type leaseAPI struct {
+	api      v3.Lease
+	replaced bool
+	service  pb.LeaseClient
+	raw      v3.Lease // nil if requests have to pass through api
+	ctx      context.Context
+	conn     *grpc.ClientConn // nil if it is not known
 }
 
-// LeaseRetries reports whether requests about leases have to pass through client.Lease.
-func (c *Client) LeaseRetries() bool {
+func newLeaseAPI(client *v3.Client) *leaseAPI {
+	// Namespaces change only which keys TimeToLive lists.
+	inner, _ := withoutNamespaces(client.Lease, namespacedLease)
+	l := &leaseAPI{api: client.Lease, replaced: reflect.TypeOf(inner) != reflect.TypeOf(stockLease), ctx: context.Background()}
+	if l.replaced {
+		return l
+	}
+	remote := fieldAs[pb.LeaseClient](inner, "remote")
+	if sameImplementation(inner, stockLease) {
+		l.service = fieldAs[pb.LeaseClient](remote, "lc")
+	}
+	l.ctx = cmp.Or(fieldAs[context.Context](inner, "stopCtx"), l.ctx)
+	l.conn = fieldAs[*grpc.ClientConn](cmp.Or(l.service, remote), "cc")
 	// Only a client with a connection has the call options that make requests wait for one.
-	return c.client.ActiveConnection() == nil || c.LeaseService() == nil
+	if l.service != nil && client.ActiveConnection() != nil {
+		l.raw = v3.NewLeaseFromLeaseClient(leaseService{l.service}, client, 0)
+	}
+	return l
 }
+
+// leaseAPI describes the present value of client.Lease.
+func (c *Client) leaseAPI() *leaseAPI {
+	l := c.lease.Load()
+	if l == nil || l.replaced || l.api != c.client.Lease { // the program's own type may not be comparable
+		l = newLeaseAPI(c.client)
+		c.lease.Store(l)
+	}
+	return l
+}
+
+// Lease returns the client's Lease API, without retries unless [Client.LeaseRetries].
+func (c *Client) Lease() v3.Lease { return cmp.Or(c.leaseAPI().raw, c.client.Lease) }
+
+// LeaseRetries reports whether requests about leases have to pass through client.Lease.
+func (c *Client) LeaseRetries() bool { return c.leaseAPI().raw == nil }
 
 // LeaseService returns the gRPC service behind client.Lease, or nil if the program has replaced
 // either of them. It may use the connection of another client, from which the Lease was borrowed.
-func (c *Client) LeaseService() pb.LeaseClient {
-	api := c.innerLease()
-	if !sameImplementation(api, stockLease) {
-		return nil
-	}
-	return fieldAs[pb.LeaseClient](fieldAs[pb.LeaseClient](api, "remote"), "lc")
-}
+func (c *Client) LeaseService() pb.LeaseClient { return c.leaseAPI().service }
 
 // LeaseReplaced reports whether the program has replaced or wrapped client.Lease, other than with a
 // namespace.
-func (c *Client) LeaseReplaced() bool {
-	return reflect.TypeOf(c.innerLease()) != reflect.TypeOf(stockLease)
-}
+func (c *Client) LeaseReplaced() bool { return c.leaseAPI().replaced }
 
 // LeaseCtx returns a context that is canceled by client.Lease.Close. It is never canceled if the
 // program has replaced client.Lease.
-func (c *Client) LeaseCtx() context.Context {
-	if c.LeaseReplaced() {
-		return context.Background()
-	}
-	api := c.innerLease()
-	return cmp.Or(fieldAs[context.Context](api, "stopCtx"), context.Background())
-}
+func (c *Client) LeaseCtx() context.Context { return c.leaseAPI().ctx }
 
 // StreamsMayLogIn reports whether opening a stream may cost the server a password check. The
 // credentials of a borrowed connection are unknown.
 func (c *Client) StreamsMayLogIn() bool {
 	return c.client.Username != "" || c.client.ActiveConnection() == nil && c.LeaseService() != nil
-}
-
-// innerLease returns client.Lease without namespaces, which change only which keys TimeToLive lists.
-func (c *Client) innerLease() v3.Lease {
-	api, _ := withoutNamespaces(c.client.Lease, namespacedLease)
-	return api
 }
 
 // KeepAliveOnce calls client.KeepAliveOnce and limits its retries. By itself that method retries
