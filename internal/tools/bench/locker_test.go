@@ -23,19 +23,9 @@ type lockFunc func(ctx context.Context, name string, work func()) error
 func (l locker) String() string { return l.name }
 
 var (
-	upstreamLock = sharedSession("upstream", theirs)
-	mutexLock    = sharedSession("Mutex.Lock", ours)
-
-	sessionPerLock = locker{"session-per-lock", func(b *testing.B, c cluster) lockFunc {
-		client := c.client(b)
-		return func(ctx context.Context, name string, work func()) error {
-			s, err := theirs.open(client)
-			if err != nil {
-				return err
-			}
-			return errors.Join(hold(ctx, s.mutex(name), work), s.close())
-		}
-	}}
+	upstreamLock   = sharedSession("upstream", theirs)
+	mutexLock      = sharedSession("Mutex.Lock", ours)
+	sessionPerLock = ownSession("session-per-lock", theirs)
 
 	mutexDo = locker{"Mutex.Do", func(b *testing.B, c cluster) lockFunc {
 		s := newSession(b, c.client(b))
@@ -63,6 +53,20 @@ func sharedSession(name string, lib library) locker {
 		s := lib.session(b, c.client(b))
 		return func(ctx context.Context, name string, work func()) error {
 			return hold(ctx, s.mutex(name), work)
+		}
+	}}
+}
+
+// ownSession opens and closes a session for each lock.
+func ownSession(name string, lib library) locker {
+	return locker{name, func(b *testing.B, c cluster) lockFunc {
+		client := c.client(b)
+		return func(ctx context.Context, name string, work func()) error {
+			s, err := lib.open(client)
+			if err != nil {
+				return err
+			}
+			return errors.Join(hold(ctx, s.mutex(name), work), s.close())
 		}
 	}}
 }
