@@ -106,6 +106,15 @@ func (c *cluster) requirePassword(ctx context.Context, admin *clientv3.Client) e
 	return nil
 }
 
+// admin returns a client for the drill's own requests.
+func (c *cluster) admin(endpoints ...string) (*clientv3.Client, error) {
+	config := etcdtest.ClientConfig(endpoints...)
+	if c.password != "" {
+		config.Username, config.Password = user, c.password
+	}
+	return clientv3.New(config)
+}
+
 // connect returns a client with the settings of the guide, which is closed when ctx ends.
 func (c *cluster) connect(ctx context.Context, opts []grpc.DialOption) (*clientv3.Client, error) {
 	config := etcdtest.ClientConfig(c.addresses()...)

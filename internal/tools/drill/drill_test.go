@@ -38,6 +38,27 @@ func TestTable(t *testing.T) {
 	r.lostLeadership(context.Canceled)
 
 	var out strings.Builder
-	printTable(&out, []row{{event: event{title: "A storm"}, subject: subject{title: "a key"}, result: r.snapshot()}})
-	require.Contains(t, out.String(), "| A storm | a key | 100 | 2 | 1 | 1 | 2.0 s | 2 | 1 |\n")
+	printTable(&out, []row{{
+		event: event{title: "A storm"}, subject: subject{title: "a key"},
+		result: r.snapshot(), leftovers: leftovers{leftHeld: 7, takenLate: 5},
+	}})
+	require.Contains(t, out.String(), "| A storm | a key | 100 | 2 | 1 | 1 | 2.0 s | 2 | 7 | 5 | 1 |\n")
+}
+
+func TestNewServices(t *testing.T) {
+	for flags, want := range map[string][]string{
+		"-subjects mutex":      {"busy", "popular", "quiet"},
+		"-loads popular,quiet": {"popular"},
+		"":                     {"busy"},
+	} {
+		o, err := parse(strings.Fields(flags))
+		require.NoError(t, err)
+		var got []string
+		for _, s := range newServices(o) {
+			if s.subject.name == "mutex" {
+				got = append(got, s.load.name)
+			}
+		}
+		require.Equal(t, want, got, flags)
+	}
 }

@@ -5,9 +5,6 @@ import (
 	"net/http"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-
-	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/retry"
 )
 
@@ -97,11 +94,7 @@ func restartMembers(ctx context.Context, c *cluster, length time.Duration) error
 // each pause.
 func pauseMembers(ctx context.Context, c *cluster, length time.Duration) error {
 	const pause, interval = 200 * time.Millisecond, 2 * time.Second
-	config := etcdtest.ClientConfig(c.Endpoints()...)
-	if c.password != "" {
-		config.Username, config.Password = user, c.password
-	}
-	admin, err := clientv3.New(config)
+	admin, err := c.admin(c.Endpoints()...)
 	if err != nil {
 		return err
 	}

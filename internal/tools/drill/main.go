@@ -1,5 +1,5 @@
 // Command drill measures what a service notices when a member of etcd or a gateway fails. It prints
-// the results as Markdown, and fails if Locks or RunLeader had two holders at a time.
+// the results as Markdown, and fails if this package had two holders at a time.
 //
 // # Method
 //
@@ -11,34 +11,50 @@
 //
 // A login takes much CPU time, which services would take from each other. So the events with a
 // password have only the first load, and those that void tokens are repeated for each subject. So is the
-// event with the gateway, which takes much CPU time too.
+// event with the gateway, which takes much CPU time too. To spare the machine and to keep the run short, this
+// package's Mutex has only the first load and skips the repeated events, unless -subjects names it.
 //
 // A service has the settings of docs/guide.md, and three replicas with a client each. Two of them
 // share the calls. A call waits for its lock, makes one write that is guarded by the lock, and
-// releases it. Calls begin on schedule, however long the earlier ones take. The third replica makes no
-// calls. It holds a lock and leads an election, for both of which another replica waits. Each replica
-// watches a key that never changes, and the two with calls also read that key at random times.
+// releases it. The third replica makes no calls. It holds a lock and leads an election, for both of which
+// another replica waits. Each replica watches a key that never changes, and the two with calls also read
+// that key at random times.
 //
-// Those reads matter without the failover options. A call takes three requests, and etcd's client sends
-// them to the three members in turn. So without other requests, each step of a call goes to the same member
-// each time, until a failure shifts the order; see -reads 0.
+// Calls begin at independent random times, however long the earlier ones take. Only their number is
+// fixed, so the other figures vary from run to run. Without the failover options, etcd's client sends its
+// requests to the three members in turn, and a call takes three requests. At regular intervals, the same
+// step of most calls would meet the failed member.
 //
-// Upstream's Mutex gets the help that a careful program gives it: the goroutines of a replica take
-// turns at a name before they ask etcd, and a session that has ended is replaced.
+// The Mutex of either package gets the help that a careful program gives it: the goroutines of a replica
+// take turns at a name before they ask etcd, and a session that has ended is replaced. Unlock is called
+// once, with a timeout, and its error does not fail the call.
 //
 // All clients begin on the member that is going to fail, because a client that uses a single member
 // would otherwise escape most events. They connect to the others before the event. The calls that
 // begin during the event are counted, and the fault stays for a few seconds more, so that its end
 // does not save the last of them.
 //
-// The default run takes about seven minutes. This one takes ten seconds:
+// Then the connections are healed, which delivers what they have kept back; a crashed member stays down.
+// Three seconds after that and after the return of the last call, the drill reads the keys of all calls,
+// including those that began before the event. A name that still has a key is a lock that nobody uses and
+// no other session can get. It counts once, so the load with one name has at most one:
+//
+//   - It is left held if its oldest key was created before the healing. The release has failed, or an
+//     acquisition has failed after it created the key.
+//   - It is taken late if that key was created afterwards, by the request of a call that had given up.
+//
+// A key that is gone by then does not count, however long it was in the way, and the drill does not
+// wait to see how long the others stay.
+//
+// The default run takes about eight minutes. This one takes fifteen seconds:
 //
 //	go run ./internal/tools/drill -events frozen -loads busy -length 5s
 //
 // # Pages
 //
 // With -page, the results also replace what stands between these comments. Without the names of events,
-// that is the whole report. With them, it is a table of their failed calls under the first load.
+// that is the whole report. With them, it is a table for each, of the failed calls and the locks left held
+// or taken late under the first load.
 //
 //	<!-- drill [EVENT...] -->
 //	<!-- end -->
@@ -123,6 +139,13 @@ func parse(args []string) (options, error) {
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
+	f.Visit(func(set *flag.Flag) {
+		if set.Name == "subjects" {
+			for i := range o.subjects {
+				o.subjects[i].brief = false
+			}
+		}
+	})
 	switch {
 	case f.NArg() > 0:
 		return o, fmt.Errorf("unexpected argument %q", f.Arg(0))

@@ -34,6 +34,7 @@ type row struct {
 	subject subject
 	onset   time.Time
 	result
+	leftovers
 }
 
 // measure takes all services through an event.
@@ -44,6 +45,7 @@ func measure(ctx context.Context, e event, o options) (rows []row, err error) {
 	together := len(o.subjects)
 	if e.apart {
 		together = 1
+		o.subjects = slices.DeleteFunc(slices.Clone(o.subjects), func(s subject) bool { return s.brief })
 	}
 	for o.subjects = range slices.Chunk(o.subjects, together) {
 		measured, err := measureTogether(ctx, e, o)
@@ -69,8 +71,8 @@ func measureTogether(ctx context.Context, e event, o options) ([]row, error) {
 	}
 	defer c.close()
 	defer stop() // the services end before their cluster
-	services, err := startServices(ctx, c, o)
-	if err != nil {
+	services := newServices(o)
+	if err := startServices(ctx, c, services); err != nil {
 		return nil, err
 	}
 	if err := c.heal(); err != nil {
@@ -101,6 +103,10 @@ func measureTogether(ctx context.Context, e event, o options) ([]row, error) {
 		served()
 	}()
 	<-lingering.Done()
+	inspector, err := newInspector(ctx, c)
+	if err != nil {
+		return nil, err
+	}
 	if err := c.heal(); err != nil {
 		return nil, err
 	}
@@ -108,25 +114,37 @@ func measureTogether(ctx context.Context, e event, o options) ([]row, error) {
 
 	var rows []row
 	for _, s := range services {
-		rows = append(rows, row{e, s.load, s.subject, onset, s.record.snapshot()})
+		rows = append(rows, row{event: e, load: s.load, subject: s.subject, onset: onset, result: s.record.snapshot()})
 	}
-	return rows, ctx.Err()
-}
-
-func startServices(ctx context.Context, c *cluster, o options) ([]*service, error) {
-	var services []*service
-	for _, l := range o.loads {
-		for _, subject := range o.subjects {
-			services = append(services, &service{subject: subject, load: l})
+	retry.Sleep(ctx, grace)
+	for i, s := range services {
+		if rows[i].leftovers, err = inspector.count(ctx, s.callPrefix()); err != nil {
+			return nil, err
 		}
 	}
+	return rows, nil
+}
+
+// newServices returns a service for each subject and each of its loads.
+func newServices(o options) (services []*service) {
+	for i, l := range o.loads {
+		for _, subject := range o.subjects {
+			if i == 0 || !subject.brief {
+				services = append(services, &service{subject: subject, load: l})
+			}
+		}
+	}
+	return services
+}
+
+func startServices(ctx context.Context, c *cluster, services []*service) error {
 	var starting sync.WaitGroup
 	errs := make([]error, len(services))
 	for i, s := range services {
 		starting.Go(func() { errs[i] = s.start(ctx, c) })
 	}
 	starting.Wait()
-	return services, errors.Join(errs...)
+	return errors.Join(errs...)
 }
 
 // checkAim returns errEscaped unless all clients that use a single member still use the victim.

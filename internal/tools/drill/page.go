@@ -38,25 +38,22 @@ func updatePage(path string, o options, rows []row) error {
 	return os.WriteFile(path, []byte(page), 0o600)
 }
 
-// printSummary writes how many calls of the first load failed in the named events.
+// printSummary writes a table for each of the named events, with the failed calls and the leftovers under
+// the first load.
 func printSummary(out io.Writer, names []string, o options, rows []row) error {
-	for i, name := range names {
+	for _, name := range names {
 		ofEvent := slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.event.name != name || r.load != o.loads[0] })
 		if len(ofEvent) == 0 {
 			return fmt.Errorf("no results for the event %q", name)
 		}
-		if i == 0 {
-			fmt.Fprintf(out, "| failed calls of %d |", len(ofEvent[0].latencies))
-			for _, r := range ofEvent {
-				fmt.Fprintf(out, " %s |", r.subject.title)
-			}
-			fmt.Fprintf(out, "\n|---|%s\n", strings.Repeat("--:|", len(ofEvent)))
-		}
-		fmt.Fprintf(out, "| %s |", ofEvent[0].event.title)
+		first := ofEvent[0]
+		fmt.Fprintf(out, "| %s | failed calls of %d | locks left held | taken late |\n|---|--:|--:|--:|\n",
+			first.event.title, len(first.latencies))
 		for _, r := range ofEvent {
-			fmt.Fprintf(out, " %d |", r.failedAcquisitions+r.failedWork)
+			fmt.Fprintf(out, "| %s | %d | %d | %d |\n", r.subject.title, r.failedAcquisitions+r.failedWork, r.leftHeld, r.takenLate)
 		}
 		fmt.Fprintln(out)
 	}
+	fmt.Fprintf(out, leftoversLegend, grace.Seconds())
 	return nil
 }

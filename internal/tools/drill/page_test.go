@@ -20,7 +20,7 @@ func TestUpdatePage(t *testing.T) {
 		calm.add(call{acquired: true})
 	}
 	rows := []row{
-		{event: storm, load: loads[0], subject: subject{title: "a hut"}, result: failing.snapshot()},
+		{event: storm, load: loads[0], subject: subject{title: "a hut"}, result: failing.snapshot(), leftovers: leftovers{1, 4}},
 		{event: storm, load: loads[0], subject: subject{title: "a house"}, result: calm.snapshot()},
 		{event: storm, load: loads[1], subject: subject{title: "a hut"}, result: calm.snapshot()},
 	}
@@ -38,9 +38,13 @@ func TestUpdatePage(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, foreign+`<!-- drill storm -->
 
-| failed calls of 3 | a hut | a house |
-|---|--:|--:|
-| A storm | 2 | 0 |
+| A storm | failed calls of 3 | locks left held | taken late |
+|---|--:|--:|--:|
+| a hut | 2 | 1 | 4 |
+| a house | 0 | 0 | 0 |
+
+A lock is left held if its key is still in etcd 3 s after the fault has ended and all calls have returned.
+It is taken late instead if a delayed request created that key only after the fault.
 
 <!-- end -->
 `+foreign, page)

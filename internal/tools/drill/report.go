@@ -23,9 +23,14 @@ a lock and leads an election, with a TTL of %d s. The locks lost are its own and
 The service also reads a key %g times a second, with a timeout of %[2]g s.
 `
 
+const leftoversLegend = `A lock is left held if its key is still in etcd %g s after the fault has ended and all calls have returned.
+It is taken late instead if a delayed request created that key only after the fault.
+`
+
 // printReport writes a table for each load.
 func printReport(out io.Writer, o options, rows []row) {
 	fmt.Fprintf(out, legend, o.length.Seconds(), timeout.Seconds(), ttl, o.reads)
+	fmt.Fprintf(out, leftoversLegend, grace.Seconds())
 	for _, l := range o.loads {
 		ofLoad := slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.load != l })
 		if len(ofLoad) == 0 {
@@ -41,11 +46,12 @@ func printReport(out io.Writer, o options, rows []row) {
 }
 
 func printTable(out io.Writer, rows []row) {
-	fmt.Fprintln(out, "| event | service uses | calls | failed acquisitions | failed work | failed reads | p99 | locks lost | leaderships lost |")
-	fmt.Fprintln(out, "|---|---|--:|--:|--:|--:|--:|--:|--:|")
+	fmt.Fprintln(out, "| event | service uses | calls | failed acquisitions | failed work | failed reads | p99 | locks lost | locks left held | taken late | leaderships lost |")
+	fmt.Fprintln(out, "|---|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|")
 	for i, r := range rows {
-		fmt.Fprintf(out, "| %s | %s | %d | %d | %d | %d | %s | %d | %d |\n", eventTitle(rows, i), r.subject.title,
-			len(r.latencies), r.failedAcquisitions, r.failedWork, r.failedReads, formatLatency(r.p99()), r.locksLost, r.leadershipsLost)
+		fmt.Fprintf(out, "| %s | %s | %d | %d | %d | %d | %s | %d | %d | %d | %d |\n", eventTitle(rows, i), r.subject.title,
+			len(r.latencies), r.failedAcquisitions, r.failedWork, r.failedReads, formatLatency(r.p99()),
+			r.locksLost, r.leftHeld, r.takenLate, r.leadershipsLost)
 	}
 }
 

@@ -3,8 +3,8 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math/rand/v2"
+	"strconv"
 	"sync"
 	"time"
 
@@ -15,19 +15,6 @@ import (
 	"example.com/etcd/concurrency/failover"
 	"example.com/etcd/concurrency/internal/retry"
 )
-
-// A load says which calls a service gets.
-type load struct {
-	name, title string
-	interval    time.Duration // between two calls
-	oneName     bool
-}
-
-var loads = []load{
-	{name: "busy", title: "100 calls a second, each for a new name", interval: 10 * time.Millisecond},
-	{name: "popular", title: "50 calls a second, all for one name", interval: 20 * time.Millisecond, oneName: true},
-	{name: "quiet", title: "2 calls a second, each for a new name", interval: 500 * time.Millisecond},
-}
 
 const (
 	// replicas is the size of a service. The first replica is idle, and the others share the calls.
@@ -109,19 +96,16 @@ func (s *service) compete(ctx context.Context, r replica) {
 func (s *service) serve(ctx context.Context, onset, end time.Time) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
-	// n counts from the onset, so that every run records the same number of calls.
-	for n := -int(time.Until(onset) / s.load.interval); ctx.Err() == nil; n++ {
-		due := onset.Add(time.Duration(n) * s.load.interval)
-		if !due.Before(end) {
+	for n, due := range s.load.schedule(time.Now(), onset, end) {
+		if retry.Sleep(ctx, time.Until(due)); ctx.Err() != nil {
 			return
 		}
-		retry.Sleep(ctx, time.Until(due))
-		r, name := s.replicas[1+rand.N(replicas-1)], s.key("popular")
-		if !s.load.oneName {
-			name = s.key(fmt.Sprint(n))
+		if s.load.oneName {
+			n = 0
 		}
+		r, name := s.replicas[1+rand.N(replicas-1)], s.callPrefix()+strconv.Itoa(n)
 		calls.Go(func() {
-			if c := s.call(ctx, r, name, due); n >= 0 {
+			if c := s.call(ctx, r, name, due); !due.Before(onset) {
 				s.record.add(c)
 			}
 		})
@@ -150,3 +134,6 @@ func (s *service) call(ctx context.Context, r replica, name string, due time.Tim
 
 // key returns a name that no other service uses.
 func (s *service) key(name string) string { return concurrency.Name(s.subject.name, s.load.name, name) }
+
+// callPrefix is how the names of the service's calls begin, and no other keys.
+func (s *service) callPrefix() string { return s.key("calls") + "/" }

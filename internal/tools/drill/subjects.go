@@ -7,6 +7,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/tests/library"
 )
 
 // The settings of the guide.
@@ -19,15 +20,19 @@ const (
 // A subject is a way to take locks.
 type subject struct {
 	name, title string
+	newLocker   func(*clientv3.Client) locker
 	upstream    bool // it is upstream's package
 	failover    bool // its clients have the options of the package failover
+	brief       bool // it gets only the first load, and no cluster of its own
 }
 
 var subjects = []subject{
-	{name: "upstream", title: "upstream's `Mutex`", upstream: true},
-	{name: "upstream-failover", title: "upstream's `Mutex` with `failover`", upstream: true, failover: true},
-	{name: "locks", title: "`Locks`"},
-	{name: "failover", title: "`Locks` with `failover`", failover: true},
+	{name: "upstream", title: "upstream's `Mutex`", newLocker: upstreamMutex, upstream: true},
+	{name: "upstream-failover", title: "upstream's `Mutex` with `failover`", newLocker: upstreamMutex, upstream: true, failover: true},
+	{name: "mutex", title: "`Mutex`", newLocker: ourMutex, brief: true},
+	{name: "mutex-failover", title: "`Mutex` with `failover`", newLocker: ourMutex, brief: true, failover: true},
+	{name: "locks", title: "`Locks`", newLocker: ourLocks},
+	{name: "failover", title: "`Locks` with `failover`", newLocker: ourLocks, failover: true},
 }
 
 // A locker takes the locks of one replica. It works until its client is closed. The context that it
@@ -39,27 +44,30 @@ type locker interface {
 	lead(ctx context.Context, name string, work func(context.Context) error) error
 }
 
-func (s subject) newLocker(client *clientv3.Client) locker {
-	if s.upstream {
-		return newUpstreamLocker(client)
-	}
-	opts := []concurrency.SessionOption{concurrency.WithTTL(ttl), concurrency.WithSafetyMargin(margin), concurrency.WithContext(client.Ctx())}
-	return ourLocker{client, opts, concurrency.NewLocks(client, opts...)}
+func upstreamMutex(client *clientv3.Client) locker {
+	return newMutexLocker(client, library.Upstream, 0)
 }
 
-// ourLocker uses Locks and RunLeader.
-type ourLocker struct {
+func ourMutex(client *clientv3.Client) locker { return newMutexLocker(client, library.Here, margin) }
+
+func ourLocks(client *clientv3.Client) locker {
+	opts := []concurrency.SessionOption{concurrency.WithTTL(ttl), concurrency.WithSafetyMargin(margin), concurrency.WithContext(client.Ctx())}
+	return locksLocker{client, opts, concurrency.NewLocks(client, opts...)}
+}
+
+// locksLocker uses Locks and RunLeader.
+type locksLocker struct {
 	client *clientv3.Client
 	opts   []concurrency.SessionOption
 	locks  *concurrency.Locks
 }
 
-func (l ourLocker) do(ctx context.Context, name string, maxWait time.Duration, work func(context.Context, clientv3.Cmp) error) error {
+func (l locksLocker) do(ctx context.Context, name string, maxWait time.Duration, work func(context.Context, clientv3.Cmp) error) error {
 	return l.locks.Do(ctx, name, func(ctx context.Context, held *concurrency.Held) error {
 		return work(ctx, held.IsOwner())
 	}, concurrency.MaxWait(maxWait))
 }
 
-func (l ourLocker) lead(ctx context.Context, name string, work func(context.Context) error) error {
+func (l locksLocker) lead(ctx context.Context, name string, work func(context.Context) error) error {
 	return concurrency.RunLeader(ctx, l.client, name, "", work, l.opts...)
 }

@@ -11,9 +11,11 @@ import (
 	"example.com/etcd/concurrency/internal/tests/library"
 )
 
-// upstreamLocker uses upstream's Mutex and Election.
-type upstreamLocker struct {
+// mutexLocker uses the Mutex and the Election of either package.
+type mutexLocker struct {
 	client *clientv3.Client
+	lib    library.Library
+	margin time.Duration
 
 	opening turn // guards session
 	session library.Session
@@ -22,11 +24,11 @@ type upstreamLocker struct {
 	names map[string]turn // because a Mutex does not exclude the goroutines of its session
 }
 
-func newUpstreamLocker(client *clientv3.Client) *upstreamLocker {
-	return &upstreamLocker{client: client, opening: newTurn(), names: map[string]turn{}}
+func newMutexLocker(client *clientv3.Client, lib library.Library, margin time.Duration) *mutexLocker {
+	return &mutexLocker{client: client, lib: lib, margin: margin, opening: newTurn(), names: map[string]turn{}}
 }
 
-func (l *upstreamLocker) do(ctx context.Context, name string, maxWait time.Duration, work func(context.Context, clientv3.Cmp) error) error {
+func (l *mutexLocker) do(ctx context.Context, name string, maxWait time.Duration, work func(context.Context, clientv3.Cmp) error) error {
 	waiting, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 	local := l.turnAt(name)
@@ -45,11 +47,11 @@ func (l *upstreamLocker) do(ctx context.Context, name string, maxWait time.Durat
 	err = work(session.Ctx(), mutex.IsOwner())
 	releasing, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	_ = mutex.Unlock(releasing) // the work is done, so only later calls suffer from a failure
+	_ = mutex.Unlock(releasing) // the work is done, so a failure shows only as a lock left held
 	return err
 }
 
-func (l *upstreamLocker) lead(ctx context.Context, name string, work func(context.Context) error) error {
+func (l *mutexLocker) lead(ctx context.Context, name string, work func(context.Context) error) error {
 	for ; ctx.Err() == nil; retry.Sleep(ctx, retryPause) {
 		if session, err := l.liveSession(ctx); err == nil && session.NewElection(name).Campaign(ctx, "") == nil {
 			_ = work(session.Ctx()) // returns when the session has ended
@@ -59,7 +61,7 @@ func (l *upstreamLocker) lead(ctx context.Context, name string, work func(contex
 }
 
 // liveSession returns the session, and opens one if there is none or it has ended.
-func (l *upstreamLocker) liveSession(ctx context.Context) (library.Session, error) {
+func (l *mutexLocker) liveSession(ctx context.Context) (library.Session, error) {
 	if err := l.opening.take(ctx); err != nil {
 		return nil, err
 	}
@@ -74,11 +76,11 @@ func (l *upstreamLocker) liveSession(ctx context.Context) (library.Session, erro
 	if err != nil {
 		return nil, err
 	}
-	l.session, err = library.Upstream.Open(l.client, library.SessionOptions{TTL: ttl, Lease: lease.ID})
+	l.session, err = l.lib.Open(l.client, library.SessionOptions{TTL: ttl, Lease: lease.ID, Margin: l.margin})
 	return l.session, err
 }
 
-func (l *upstreamLocker) turnAt(name string) turn {
+func (l *mutexLocker) turnAt(name string) turn {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.names[name] == nil {
