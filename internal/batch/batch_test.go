@@ -199,6 +199,22 @@ func TestBatcher_CallerGivesUp(t *testing.T) {
 	})
 }
 
+func TestBatcher_BatchWithoutCallersEnds(t *testing.T) {
+	runBusy(t, func(t *testing.T, f *fixture) {
+		ctx, cancel := context.WithCancel(t.Context())
+		result := f.start(ctx, f.put("a/"))
+		shared := f.Batcher.open
+		cancel()
+		<-result
+		synctest.Wait()
+		select {
+		case <-shared.done:
+		default:
+			t.Error("it would wait for a connection, however long the outage")
+		}
+	})
+}
+
 // The caller goes after its call was applied, and before the others have their results.
 func TestBatcher_CallerMissesItsResult(t *testing.T) {
 	runBusy(t, func(t *testing.T, f *fixture) {

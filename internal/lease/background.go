@@ -12,55 +12,56 @@ import (
 type background struct {
 	running sync.WaitGroup
 	closed  bool            // no more work may start
-	ctx     context.Context // see [Lease.Working]; nil until somebody asks
+	ctx     context.Context // of the work; nil until it is needed
 	cancel  context.CancelFunc
+}
+
+func (b *background) init() {
+	if b.ctx == nil {
+		b.ctx, b.cancel = context.WithCancel(context.Background())
+	}
 }
 
 // Go runs work on a goroutine for which [Lease.Close] waits, and closes the channel when
 // work has returned. Once Close has stopped the work, it only closes the channel.
 //
-// The context of work is canceled only with [Lease.Working] or when the client is closed, because keys that
-// are left behind block others for as long as the lease lives.
+// The context of work is canceled only after Close, see [Lease.limitWork], or when the client is closed. Keys
+// that are left behind block others for as long as the lease lives.
 func (l *Lease) Go(work func(ctx context.Context)) <-chan struct{} {
-	done, working := make(chan struct{}), l.Working()
+	done := make(chan struct{})
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.background.closed {
 		close(done)
 		return done
 	}
+	l.background.init()
 	l.beginUseLocked()
 	l.background.running.Go(func() {
 		defer close(done)
 		defer l.EndUse()
-		ctx, cancel := contexts.Join(l.Conn().Ctx(), working)
+		ctx, cancel := contexts.Join(l.Conn().Ctx(), l.background.ctx)
 		defer cancel()
 		work(ctx)
 	})
 	return done
 }
 
-// Working returns a context that is canceled when the background work has to stop, see [Lease.limitWork].
-func (l *Lease) Working() context.Context {
+// limitWork decides what runs after Close, and reports whether it has canceled the work. Nothing runs if a revocation
+// deletes the keys, or if another client may continue with them, because a retry could then hit its ticket. Otherwise
+// the work goes on for a TTL at most, by which time the lease has expired, unless etcd was down.
+func (l *Lease) limitWork(revokes bool) (canceled bool) {
+	canceled = revokes || l.MayBeHandedOn()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.background.ctx == nil {
-		l.background.ctx, l.background.cancel = context.WithCancel(context.Background())
-	}
-	return l.background.ctx
-}
-
-// limitWork decides what runs after Close. Nothing does if a revocation deletes the keys, or if another client
-// may continue with them, because a retry could then hit its ticket. Otherwise the deletions and the reads that
-// look for late joins go on for a TTL, by which time the lease has expired, unless etcd was down.
-func (l *Lease) limitWork(revokes bool) {
-	l.Working()
-	if !revokes && !l.MayBeHandedOn() {
+	l.background.init()
+	if canceled {
+		l.background.closed = true
+		l.background.cancel()
+	} else {
 		time.AfterFunc(l.TTL(), l.background.cancel)
-		return
 	}
-	l.refuseWork()
-	l.background.cancel()
+	return canceled
 }
 
 // refuseWork makes [Lease.Go] start nothing any more.

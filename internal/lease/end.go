@@ -121,8 +121,7 @@ func (l *Lease) Close(ctx context.Context, grace time.Duration) error {
 	if !revokes && !again {
 		l.awaitUnused(grace)
 	}
-	l.limitWork(revokes)
-	if l.Working().Err() != nil {
+	if l.limitWork(revokes) {
 		l.background.running.Wait()
 	}
 	l.keptWatch.Close()

@@ -6,7 +6,7 @@ import "context"
 // it, or has orphaned the session so that the lease lives on. That ends the work that Close has let go on.
 func (l *Lease) Disclose() {
 	if !l.disclosed.Swap(true) && l.Closed() {
-		l.limitWork(false)
+		l.limitWork(false) // decides again, now that the lease may be handed on
 	}
 }
 

@@ -16,10 +16,10 @@ import (
 // would have to log in again, which it can't with Config.Token, and which etcd 3.4.23 refuses with an expired token.
 // So while the client is in use, it shows its token to the spare members, as the round robin would.
 
-// showEvery also serves tokens that live for only a minute.
+// showEvery is the least pause between two showings. It is short enough for tokens that live for only a minute.
 const showEvery = 50 * time.Second
 
-// extensible reports whether there is a token that lives longer if a member sees it. A JWT has two dots, and doesn't.
+// extensible reports whether token is of the default kind, which has one dot. A JWT expires even if members see it.
 func extensible(token string) bool { return strings.Count(token, ".") == 1 }
 
 // noteUse is called after a response. It has the token shown, at once if the last time is long enough ago.

@@ -16,8 +16,8 @@ import (
 // A member checks each new watch against the token with which its stream was opened, and keeps a default token
 // alive only while it sees it. After a move or another login, no request shows that token to the member any more.
 
-// pingEvery is the pause after a move. It is short because the client doesn't know how long its token lives, and has
-// made the token's life depend on it. After a login, which also happens without a move, the pause is showEvery.
+// pingEvery is the pause between pings after a move. It is short, because the client doesn't know how long its token
+// lives, and without the move its requests would have kept it alive. After a mere login, the pause is showEvery.
 const pingEvery = 2 * time.Second
 
 // A tokenStream keeps the token of a stream of watches alive when nothing else does. It pings: it asks for a

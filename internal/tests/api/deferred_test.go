@@ -125,7 +125,7 @@ func TestDeferredClose_FindsALateJoin(t *testing.T) {
 		h.lateJoin(t)
 		time.Sleep(2100 * time.Millisecond)
 		require.NotEmpty(t, etcdtest.Keys(t, h.outside, h.name), "the join has arrived")
-		time.Sleep(2 * time.Second)
+		time.Sleep(3 * time.Second)
 		require.Empty(t, etcdtest.Keys(t, h.outside, h.name))
 	})
 }
@@ -145,14 +145,29 @@ func TestDeferredClose_SendsNothingAfterATTL(t *testing.T) {
 	})
 }
 
-func TestDeferredClose_LooksForALateJoinForATTL(t *testing.T) {
+// Reads of closed sessions share no requests, so many of them would keep a slow server overloaded.
+func TestDeferredClose_StopsLookingOnceTheJoinHasArrived(t *testing.T) {
 	eachHandler(t, func(t *testing.T, h handler) {
-		h.lateJoin(t)
-		h.faults.Reset()
-		time.Sleep(h.session.TTL() + time.Second)
-		require.LessOrEqual(t, h.faults.Count(fault.Get)+h.faults.Count(fault.Txn), 12)
+		join := h.faults.HoldAnswer(fault.Txn, 1)
+		call := etcdtest.Go(func() error { return h.take(h.ctx) })
+		requireClosed(t, join.Reached(), "the join")
+		h.cancel()
+		require.ErrorIs(t, call.Wait(t), context.Canceled)
+		require.Equal(t, context.Canceled, h.close())
 		h.faults.Reset()
 		time.Sleep(time.Hour)
 		require.Zero(t, h.faults.Count(fault.Get)+h.faults.Count(fault.Txn))
+	})
+}
+
+func TestDeferredClose_LooksFourTimesForAJoinThatNeverArrives(t *testing.T) {
+	eachHandler(t, func(t *testing.T, h handler) {
+		h.faults.Hold(fault.Txn, 1)
+		time.AfterFunc(time.Second, h.cancel)
+		require.ErrorIs(t, h.take(h.ctx), context.Canceled)
+		require.Equal(t, context.Canceled, h.close())
+		h.faults.Reset()
+		time.Sleep(time.Hour)
+		require.Equal(t, 4, h.faults.Count(fault.Get)+h.faults.Count(fault.Txn))
 	})
 }

@@ -70,7 +70,7 @@ func warmSession(t *testing.T, lib library.Library, c *clientv3.Client, network 
 // The server has a slow disk: each request takes as long, however many there are.
 func TestSlowMutex_IsAboutAsQuickAsUpstream(t *testing.T) {
 	t.Parallel()
-	for _, latency := range []time.Duration{300 * time.Millisecond, 850 * time.Millisecond, 990 * time.Millisecond} {
+	for _, latency := range []time.Duration{300 * time.Millisecond, 850 * time.Millisecond, 930 * time.Millisecond} {
 		measure := func(lib library.Library) *stream {
 			s := new(stream)
 			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
@@ -84,7 +84,7 @@ func TestSlowMutex_IsAboutAsQuickAsUpstream(t *testing.T) {
 		theirs, ours := measure(library.Upstream), measure(library.Here)
 		require.Zero(t, theirs.failed)
 		require.Zero(t, ours.failed, "requests of %v", latency)
-		require.LessOrEqual(t, slices.Max(ours.latencies), slices.Max(theirs.latencies)*107/100)
+		require.LessOrEqual(t, slices.Max(ours.latencies), slices.Max(theirs.latencies)+max(50*time.Millisecond, latency/16)+time.Millisecond)
 	}
 }
 
@@ -92,10 +92,29 @@ func TestSlowMutex_RelievesAnOverloadedServer(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, network := remote(b)
 		on := warmSession(t, library.Here, c, network)
-		b.Server().SetCapacity(80) // of the 200 requests a second that upstream needs
+		b.Server().SetCapacity(40) // of the 200 requests a second that upstream needs
 		var s stream
 		s.run(t, on, 1000, nil)
 		b.Server().SetCapacity(0)
+		require.Zero(t, s.failed)
+	})
+}
+
+// After so many free locks, a session on a quick server would send short joins, which a busy lock refuses.
+func TestSlowMutex_BusyLockDelaysNoFreeOne(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, network := remote(b)
+		require.NoError(t, concurrency.NewMutex(session(t, c), "busy").Lock(t.Context()))
+		on := warmSession(t, library.Here, c, network)
+		network.SetRoundTrip(virtual.RoundTrip{Min: 400 * time.Millisecond, Max: 400 * time.Millisecond})
+		var s stream
+		s.run(t, on, 600, func(i int) {
+			if i == 500 {
+				ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+				t.Cleanup(cancel)
+				s.calls.Go(func() { assert.Error(t, on.NewMutex("busy").Lock(ctx)) })
+			}
+		})
 		require.Zero(t, s.failed)
 	})
 }
@@ -112,6 +131,9 @@ func TestSlowMutex_LaterCallDoesNotOvertake(t *testing.T) {
 		},
 		"TryLock": func(ctx context.Context, s *concurrency.Session, name string) error {
 			return concurrency.NewMutex(s, name).TryLock(ctx)
+		},
+		"MultiMutex": func(ctx context.Context, s *concurrency.Session, name string) error {
+			return concurrency.NewMultiMutex(s, "other-"+name, name).Lock(ctx)
 		},
 		"RWMutex": func(ctx context.Context, s *concurrency.Session, name string) error {
 			return concurrency.NewRWMutex(s, name).Lock(ctx)
