@@ -27,7 +27,8 @@ func (b *backlog) add(c *call) {
 		i, b.byRule = len(b.byRule), append(b.byRule, list.New())
 	}
 	b.len++
-	if c.inBacklog = b.byRule[i].PushBack(c); c.overdue {
+	c.inBacklog = b.byRule[i].PushBack(c)
+	if c.overdue {
 		b.addOverdue(c)
 	}
 }

@@ -34,7 +34,8 @@ func (e *extras) pick(mainLoad int64) (best *session, full bool) {
 	least, total := mainLoad, mainLoad
 	for _, s := range e.open {
 		load := s.load.Load()
-		if total += load; load < least && s.alive() {
+		total += load
+		if load < least && s.alive() {
 			best, least = s, load
 		}
 		if least < maxLoad {
@@ -90,7 +91,8 @@ func (p *pool) runExtra() {
 		retry.Sleep(p.ctx, retry.Jitter(maxReopenPause))
 	}
 	p.mu.Lock()
-	if p.extras.opening--; err != nil {
+	p.extras.opening--
+	if err != nil {
 		p.mu.Unlock()
 		return
 	}

@@ -48,14 +48,15 @@ func (h *Held) Release(ctx context.Context) error {
 func (h *Held) release(ctx context.Context) (released *hooks.Pending, loss error) {
 	b, s := h.broker, h.place.session
 	h.trace.Unblock()
-	if loss = context.Cause(h.Ctx()); errors.Is(loss, ErrClosed) { // which takes no lock away
+	if loss = context.Cause(h.Ctx()); errors.Is(loss, ErrClosed) { // Close cancels the work, but the lock is still held
 		loss = context.Cause(s.Lease().Ctx())
 	}
 	h.Ctx().Cancel(lock.ErrLockReleased)
 
 	var successor *place
 	handOver := loss == nil && ctx.Err() == nil && !contexts.HasMetadata(ctx)
-	if b.update(h.scheduler, func() { successor = h.scheduler.beginRelease(&h.call, handOver) }); successor != nil {
+	b.update(h.scheduler, func() { successor = h.scheduler.beginRelease(&h.call, handOver) })
+	if successor != nil {
 		s.use()
 		successor.session, successor.entry = s, s.NewEntry(h.name, h.Rule)
 	}

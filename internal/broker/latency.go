@@ -26,7 +26,8 @@ type latency struct {
 func (l *latency) observe(d time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.latest = d; d > maxTimeout {
+	l.latest = d
+	if d > maxTimeout {
 		return
 	}
 	now := time.Now()

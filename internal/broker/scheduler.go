@@ -194,7 +194,8 @@ func (s *scheduler) refuseOverdue() (changed bool) {
 func (s *scheduler) refuseAlike(p *place) {
 	for e := s.backlog.overdue.Front(); e != nil; {
 		c := e.Value.(*call)
-		if e = e.Next(); c.Rule == p.rule && c.number <= p.arrivals {
+		e = e.Next()
+		if c.Rule == p.rule && c.number <= p.arrivals {
 			s.fail(c, lock.ErrLocked)
 		}
 	}
@@ -329,7 +330,8 @@ func (s *scheduler) addPlace(c *call) *place {
 func (s *scheduler) assign(p *place, c *call) {
 	s.backlog.remove(c)
 	p.call, c.place = c, p
-	if p.latestCall.Store(c); !c.sharesCredentials(p.joinedAs) {
+	p.latestCall.Store(c)
+	if !c.sharesCredentials(p.joinedAs) {
 		p.joinedAs = nil
 	}
 	c.signal()
@@ -337,7 +339,8 @@ func (s *scheduler) assign(p *place, c *call) {
 
 // start has the place continue in the background, where no caller can cancel its requests.
 func (s *scheduler) start(p *place) {
-	if p.callJoins = false; p.stage == leaving {
+	p.callJoins = false
+	if p.stage == leaving {
 		s.drop(p)
 	} else {
 		s.sender.start(p)
@@ -353,10 +356,12 @@ func (s *scheduler) restart(p *place) {
 
 // drop ends a place that has no request in flight.
 func (s *scheduler) drop(p *place) {
-	if s.sender.abandon(p); p.stage != held {
+	s.sender.abandon(p)
+	if p.stage != held {
 		s.removePlace(p)
 	}
-	if p.stage = gone; p.left != nil {
+	p.stage = gone
+	if p.left != nil {
 		close(p.left)
 	}
 }

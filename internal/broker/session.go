@@ -42,7 +42,8 @@ func (s *session) awaitIdle(ctx context.Context, d time.Duration) bool {
 		case <-ctx.Done():
 			return false
 		}
-		if left = d; s.load.Load() == 0 {
+		left = d
+		if s.load.Load() == 0 {
 			left -= time.Since(s.opened) - time.Duration(s.lastUse.Load())
 		}
 	}

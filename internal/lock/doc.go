@@ -27,8 +27,7 @@
 //
 // The requests are methods of a participant. join.go puts the key, waiter.go waits, losswatcher.go
 // notices the loss of a lock, and release.go deletes the ticket. sharing.go says which of them share
-// requests. leftover.go, search.go and sweep.go
-// find leftovers, and cleanup.go deletes them in the background.
+// requests. leftover.go, search.go and sweep.go find leftovers, and cleanup.go deletes them in the background.
 //
 // lockcall.go joins, waits and holds in a single call, for [Handle], [Election] and [Local]. An [Entry]
 // offers package broker the same steps as separate methods. attempt.go has what the two share.

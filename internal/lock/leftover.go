@@ -11,10 +11,8 @@ import (
 	"example.com/etcd/concurrency/internal/lease"
 )
 
-// A leftover is a ticket of ours that nobody holds or waits with. Usually the call that has put it
-// deletes it, or has the sweeper find it. But some leftovers appear without any call: a proxy repeats a
-// join, a restore brings a key back, or a former process has left keys with the lease. These are deleted
-// by the next call for the name, when it sees them in the queue or finds them with a search.
+// Some leftovers appear without any call: a proxy repeats a join, a restore brings a key back, or a former process
+// has left keys with the lease. The next call for the name deletes them, when it sees them in the queue or in a search.
 
 // creatorOrHeir returns a participant of the session that has put the ticket or has inherited it. It reports
 // false if that session is not ours.

@@ -12,8 +12,6 @@ import (
 
 // localQueues has, for each lock, the goroutines of a session that want it. Only the first one
 // waits for the lock in etcd, holds it, or releases it.
-//
-// Its mutex is locked before those of a Handle, the keyTable and the lease.
 type localQueues struct {
 	mu        sync.Mutex               // guards the fields below and the calls; never held across a request
 	of        map[string][]*localCall  // by prefix; no queue is empty

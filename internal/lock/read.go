@@ -55,7 +55,8 @@ func (p participant) readAhead(ctx context.Context, mine Ticket) (snapshot, erro
 	if err != nil {
 		return s, err
 	}
-	if s.header = header; !p.inAllQueues(mine, read) {
+	s.header = header
+	if !p.inAllQueues(mine, read) {
 		return s, lease.ErrSessionExpired
 	}
 	s.add(ranges, read[:relevant])

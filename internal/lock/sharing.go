@@ -16,7 +16,7 @@ type sharing int
 
 const (
 	sharesNothing sharing = iota
-	// sharesInGroup is for Locks and cleanups, whose requests may carry the context values of another call, or none.
+	// sharesInGroup is for Locks and cleanups. They promise no context values, so they always share within their group.
 	sharesInGroup
 	// sharesUnseen is for a Mutex. Programs written for upstream expect each request to have the context values of
 	// its call, so it shares with the other Mutexes of its client only if no code of the program sees the requests.
@@ -51,12 +51,12 @@ func (p participant) send(ctx context.Context, call batch.Call) batch.Result {
 	return batch.Alone(ctx, call)
 }
 
-// minFreeOnAdopted is how many locks in a row a session with an adopted lease has to find free before it no longer
-// expects inherited keys.
+// A predecessor may have left keys on an adopted lease. A session expects its joins to find such keys until it has
+// found minFreeOnAdopted locks in a row free.
 const minFreeOnAdopted = 8
 
-// mayFindKey reports whether a join is likely to find the key of a Mutex. Its guard would then be false, which
-// costs all calls of a batch two more round trips.
+// mayFindKey reports whether the key of a Mutex is likely to exist already. Such a join goes alone, because its
+// guard would be false, and that costs all calls of a batch two more round trips.
 func (p participant) mayFindKey(key string) (likely bool) {
 	u := &p.session.group.uncontended
 	p.withKey(key, func(k *sharedKey) { likely = k.users > 1 || k.ticket != 0 || len(k.deleting) > 0 })

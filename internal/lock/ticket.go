@@ -10,13 +10,10 @@ import (
 	"example.com/etcd/concurrency/internal/rawclient"
 )
 
-// A Ticket is a key with its create revision. If the key is deleted and put again, that is another
-// ticket. The zero value means that there is no ticket.
+// A Ticket is a key with its create revision. The zero value means that there is no ticket.
 //
-// etcd assigns revisions in the order of commits and never twice. The ticket with the smallest one
-// under a prefix is the head of the queue and owns what the prefix names. New tickets are always
-// behind the existing ones. So if one read shows a ticket and none ahead of it, that ticket owns
-// until it is deleted.
+// etcd assigns revisions in the order of commits and never twice, so new tickets are always behind the existing
+// ones. If one read shows a ticket and none ahead of it, that ticket therefore owns until it is deleted.
 type Ticket struct {
 	Key string
 	Rev int64 // create revision; 0 if it is not known yet

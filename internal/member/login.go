@@ -91,7 +91,7 @@ func (all *logins) join(
 	abandon := time.AfterFunc(shareFor, func() {
 		stopSharing()
 		l.callers.Wait()
-		cancel() // or the logins of an outage would all arrive at its end
+		cancel() // otherwise all logins of an outage would reach the server when it ends
 	})
 	go func() {
 		defer cancel()

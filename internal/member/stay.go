@@ -104,7 +104,7 @@ func (p *pending) end(err error) {
 	case err == nil:
 		st.usual.Store((7*st.usual.Load() + int64(time.Since(p.sent))) / 8)
 	case status.Code(err) == codes.DeadlineExceeded && (!overdue || p.stalled == nil), // the caller may have left it too little time
-		p.stalled == nil && overdue && memberAtFault(err): // and so may the server
+		p.stalled == nil && overdue && memberAtFault(err): // the server's own timeout may be too short for a lengthy request
 		st.suspect()
 	case memberAtFault(err):
 		st.failed(err, p.sent)

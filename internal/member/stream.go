@@ -48,7 +48,7 @@ func interceptStream(
 type stream struct {
 	grpc.ClientStream
 	call    *call
-	settles bool // with its first response, see watches.go
+	settles bool // the stream is settled by its first response, see watches.go
 
 	mu       sync.Mutex  // guards the fields below
 	answered bool        // there has been a response

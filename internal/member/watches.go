@@ -17,11 +17,11 @@ import (
 const (
 	// checkEvery is the pause between two comparisons of a member that has only settled watches left.
 	checkEvery = 2 * time.Second
-	// The watches move when their member has lost so many comparisons in a row, with this pause between them.
-	// That takes about five seconds.
+	// Settled watches move when their member has lost maxLosses comparisons in a row, which are recheckAfter
+	// apart. That takes about five seconds.
 	maxLosses, recheckAfter = 12, 300 * time.Millisecond
-	// A member to which watches have moved may stall because it reads their history, and the next one would have
-	// to do the same. So they stay until it has answered promptly for catchUpBegins, or for at most catchUpLasts.
+	// A member that takes watches over may stall while it reads their history, and so would the next one. So they
+	// don't move again until it has answered promptly for catchUpBegins, or until catchUpLasts has passed.
 	catchUpBegins, catchUpLasts = 10 * time.Second, 5 * time.Minute
 )
 
@@ -30,12 +30,12 @@ type settled struct {
 	calls      map[*call]struct{}
 	ctx        context.Context // ends when there are none left
 	end        context.CancelFunc
-	catchingUp context.Context    // ends when they may move again; nil if none have come from another member
-	stopChecks context.CancelFunc // nil while the client uses the member
+	catchingUp context.Context    // ends when the member has caught up; nil if no watches have moved to it
+	stopChecks context.CancelFunc // stops the comparisons of leaveWatches; nil while the client uses the member
 	recovered  atomic.Bool        // the member has answered its latest probe in time since the client left it
 }
 
-// moveWatches breaks the streams off. The caller holds s.mu.
+// moveWatches breaks the streams off, and etcd's client resumes them on the member in use. The caller holds s.mu.
 func (s *selector) moveWatches(w *settled) {
 	s.watchesMoved = time.Now()
 	for c := range w.calls {
@@ -50,7 +50,8 @@ func (w *settled) endChecks() {
 	}
 }
 
-// settle exempts a stream from the moves of the client, until it ends.
+// settle keeps a stream on its member when the client moves. If watches have just moved, it gives that member time
+// to catch up.
 func (s *selector) settle(c *call, r *route) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -59,7 +60,7 @@ func (s *selector) settle(c *call, r *route) {
 	}
 	w := s.place(c, r.stay.conn)
 	context.AfterFunc(c.ctx, func() { s.unsettle(c) })
-	connected := s.index(r.stay.conn) >= 0 // or nothing would end the probes
+	connected := s.index(r.stay.conn) >= 0 // otherwise dropWatches has run, and nothing would end the probes
 	if connected && time.Since(s.watchesMoved) < catchUpBegins && (w.catchingUp == nil || w.catchingUp.Err() != nil) {
 		ctx, cancel := context.WithTimeout(w.ctx, catchUpLasts)
 		w.catchingUp = ctx
@@ -94,7 +95,8 @@ func (s *selector) unsettle(c *call) {
 	}
 }
 
-// leaveWatches is called when the client has moved away from a member. The caller holds s.mu.
+// leaveWatches is called when the client has moved away from a member. It keeps comparing that member with the
+// one in use, and moves its settled watches and its strays if it remains bad. The caller holds s.mu.
 func (s *selector) leaveWatches(left *stay) {
 	for c := range s.strays {
 		if c.memberID.Load() == left.memberID.Load() {
@@ -132,7 +134,8 @@ func (s *selector) awaitGood(ctx context.Context, conn balancer.SubConn, recover
 	for since := time.Now(); time.Since(since) < catchUpBegins && ctx.Err() == nil; retry.Sleep(ctx, checkEvery) {
 		limited, cancel := context.WithTimeout(ctx, maxOverdue)
 		answered := s.probe(limited, conn)
-		if recovered.Store(answered); !answered {
+		recovered.Store(answered)
+		if !answered {
 			since = time.Now()
 		}
 		cancel()
@@ -145,7 +148,8 @@ func (s *selector) awaitBad(ctx context.Context, conn balancer.SubConn, recovere
 		limited, cancel := context.WithTimeout(ctx, probeTimeout) // the client may move on meanwhile
 		_, lost := s.probe.quickerThan(limited, conn, []member{{conn: s.current.Load().conn}})
 		recovered.Store(!lost && limited.Err() == nil)
-		if cancel(); lost {
+		cancel()
+		if lost {
 			losses++
 			retry.Sleep(ctx, recheckAfter)
 		} else {
@@ -155,9 +159,9 @@ func (s *selector) awaitBad(ctx context.Context, conn balancer.SubConn, recovere
 	}
 }
 
-// dropWatches is called when a connection takes no new requests any more, as after a GOAWAY or a change of the
-// endpoints. Its streams may live on as strays, which no probe can follow until the client leaves their member
-// on another connection. The caller holds s.mu.
+// dropWatches is called when a connection accepts no more requests, as after a GOAWAY or a change of the endpoints.
+// Its settled streams move if their member is known to be bad. Otherwise they live on as strays: no probe can use their
+// connection, so they move only after the client has left the same member on another one. The caller holds s.mu.
 func (s *selector) dropWatches(conn balancer.SubConn) {
 	w := s.watches[conn]
 	if w.stopChecks != nil && !w.recovered.Load() {

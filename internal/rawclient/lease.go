@@ -92,7 +92,6 @@ type fewRetries struct {
 	calls  atomic.Int32
 }
 
-// Err implements [context.Context].
 func (c *fewRetries) Err() error {
 	if c.calls.Add(1) > 8 {
 		c.cancel()

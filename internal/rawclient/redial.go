@@ -124,11 +124,9 @@ func (c *Client) AwaitConnection(ctx context.Context) {
 	}
 }
 
-// resetBackoff is conn.ResetConnectBackoff without its data race. That method iterates over the map
-// of subchannels after it has released the mutex, which crashes the program if SetEndpoints changes
-// the map meanwhile. So it is called on an empty ClientConn that has a copy of the map.
-//
-// If gRPC has changed, resetBackoff does nothing, and gRPC reconnects at its own pace.
+// resetBackoff is conn.ResetConnectBackoff without its data race. That method iterates over the map of subchannels
+// after it has released the mutex, which crashes the program if SetEndpoints changes the map meanwhile. So it is called
+// on an empty ClientConn that has a copy of the map, until gRPC has a fix like https://github.com/grpc/grpc-go/pull/9155.
 func resetBackoff(conn *grpc.ClientConn) {
 	if !canResetBackoff() {
 		return

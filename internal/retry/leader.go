@@ -27,7 +27,6 @@ type leaderContext struct{ context.Context }
 // leaderOnly has no other value than the metadata that requires a leader, which gRPC never changes.
 var leaderOnly = v3.WithRequireLeader(context.Background())
 
-// Value implements [context.Context].
 func (c *leaderContext) Value(key any) any {
 	if key == (leaderKey{}) {
 		return c
@@ -51,7 +50,6 @@ type anyMemberContext struct {
 	leader *leaderContext
 }
 
-// Value implements [context.Context].
 func (c anyMemberContext) Value(key any) any {
 	if leaderOnly.Value(key) != nil {
 		return c.leader.Context.Value(key)
