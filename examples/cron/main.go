@@ -84,18 +84,19 @@ func lastRun(stm concurrency.STM) time.Time {
 	return last
 }
 
-// transact retries a transaction until it commits or the leadership ends. apply must be idempotent,
+// transact retries a transaction for as long as etcd doesn't respond. apply must be idempotent,
 // because a transaction that fails with ErrCommitUnknown may have committed.
 func (c cron) transact(ctx context.Context, leader *concurrency.Election, apply func(concurrency.STM)) error {
-	opts := []concurrency.STMOption{concurrency.WithGuard(leader.IsLeader()), concurrency.WithAbortContext(ctx)}
-	opts = append(opts, c.stmOptions...)
 	for {
+		attempt, cancel := context.WithTimeout(ctx, 2*time.Second) // a frozen member never responds
+		opts := []concurrency.STMOption{concurrency.WithGuard(leader.IsLeader()), concurrency.WithAbortContext(attempt)}
 		_, err := concurrency.NewSTM(leader.Session().Client(), func(stm concurrency.STM) error {
 			apply(stm)
 			return nil
-		}, opts...)
-		if err == nil || errors.Is(err, concurrency.ErrGuardFailed) {
-			return err // after ErrGuardFailed, RunLeader campaigns again
+		}, append(opts, c.stmOptions...)...)
+		cancel()
+		if !errors.Is(err, concurrency.ErrCommitUnknown) && !errors.Is(err, context.DeadlineExceeded) {
+			return err // RunLeader campaigns again after ErrGuardFailed, and returns a permanent error
 		}
 		slog.WarnContext(ctx, "transaction failed", "err", err)
 		if err := service.Sleep(ctx, time.Second); err != nil {

@@ -8,9 +8,13 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
+	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/tests/docs/writes"
 )
 
 // Every run is done once and in order, although a leader loses its connection now and then.
@@ -94,5 +98,36 @@ func TestCron_SurvivesAnUnknownCommit(t *testing.T) {
 		for i, due := range runs {
 			require.Equal(t, time.Duration(i)*time.Minute, due.Sub(runs[0]))
 		}
+	})
+}
+
+// A commit gets no response, and arrives two runs later.
+func TestCron_SurvivesALateCommit(t *testing.T) {
+	writes.Run(t, lastRunKey, func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+		defer cancel()
+		runs := 0
+		c := cron{time.Minute, nil, func(_ context.Context, due time.Time) error {
+			require.Less(t, time.Since(due), 5*time.Second)
+			if runs++; runs == 3 {
+				require.False(t, faults.Deliver(t))
+				cancel()
+			}
+			return nil
+		}}
+		faults.DelayNext(time.Hour)
+		require.ErrorIs(t, concurrency.RunLeader(ctx, client, "leader", "", c.lead), context.Canceled)
+	})
+}
+
+// A replica that can't write makes way for one that may be able to.
+func TestCron_EndsOnAPermanentError(t *testing.T) {
+	writes.Run(t, lastRunKey, func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+		defer cancel()
+		faults.Refuse()
+		err := concurrency.RunLeader(ctx, client, "leader", "", cron{interval: time.Minute}.lead)
+		require.ErrorIs(t, err, rpctypes.ErrPermissionDenied)
+		require.Empty(t, etcdtest.Keys(t, client, "leader/"))
 	})
 }

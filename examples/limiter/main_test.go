@@ -12,11 +12,13 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/examples/internal/service"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/tests/docs/writes"
 )
 
 func newLimiter(t *testing.T, etcd *concurrencytest.Server, inFlight int) (limiter, *concurrencytest.Network) {
@@ -110,4 +112,25 @@ func TestLimiter_ShutdownFinishesRequests(t *testing.T) {
 	require.NoError(t, running.Wait(t))
 	require.True(t, traced.Load(), "the transaction is traced")
 	etcdtest.WaitLeases(t, client, 0)
+}
+
+func TestLimiter_FaultyWrites(t *testing.T) {
+	writes.Run(t, "limits/", func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
+		locks := concurrency.NewLocks(client)
+		defer service.Close(locks)
+		h := limiter{client, locks, nil, "backend", 1, 20}.limit(http.NotFoundHandler())
+		get := func() int {
+			w := httptest.NewRecorder()
+			h.ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
+			return w.Code
+		}
+		faults.DelayNext(time.Hour)
+		require.Equal(t, http.StatusServiceUnavailable, get())
+		require.Equal(t, http.StatusNotFound, get())
+		require.False(t, faults.Deliver(t), "the count was turned back")
+
+		faults.Refuse()
+		require.Equal(t, http.StatusServiceUnavailable, get())
+		require.Equal(t, 3, faults.Count())
+	})
 }

@@ -12,11 +12,13 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/examples/internal/service"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/tests/docs/writes"
 )
 
 type replica struct {
@@ -135,4 +137,25 @@ func TestShop_OpensItsSessionBeforeTheFirstProbe(t *testing.T) {
 	etcdtest.WaitLeases(t, client, 1)
 	shutDown()
 	require.NoError(t, running.Wait(t))
+}
+
+func TestShop_FaultyWrites(t *testing.T) {
+	writes.Run(t, "orders/", func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
+		locks := concurrency.NewLocks(client)
+		defer service.Close(locks)
+		r := replica{shop: shop{client, locks, func(context.Context, string, string, int64) error { return nil }}}
+		faults.DelayNext(time.Hour)
+		hung := make(chan int)
+		go func() { hung <- r.post("a", "book") }()
+		etcdtest.Eventually(t, func() bool { return faults.Count() > 0 }, "the write")
+		next := r.post("a", "pen")
+		require.Equal(t, http.StatusInternalServerError, <-hung)
+		require.Equal(t, http.StatusNoContent, next, "a write gives up before the next caller does")
+		faults.Deliver(t)
+		require.Equal(t, "pen\n", string(etcdtest.Keys(t, client, "orders/a")[0].Value))
+
+		faults.Refuse()
+		require.Equal(t, http.StatusInternalServerError, r.post("a", "ink"))
+		require.Equal(t, 3, faults.Count())
+	})
 }

@@ -105,6 +105,8 @@ func (p pool) runJob(ctx context.Context, held *concurrency.Held, job string) er
 	if err := p.store.Write(job, held.Token(), result); err != nil {
 		return err
 	}
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // a frozen member never responds
+	defer cancel()
 	resp, err := p.client.Txn(ctx).If(held.IsOwner()).Then(clientv3.OpDelete(jobPrefix + job)).Commit()
 	if err == nil && !resp.Succeeded {
 		return concurrency.ErrLockLost

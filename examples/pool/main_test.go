@@ -11,10 +11,13 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/examples/internal/service"
+	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/tests/docs/writes"
 )
 
 type fencedStore struct {
@@ -108,5 +111,30 @@ func TestPool_ShutdownLogsNoWarning(t *testing.T) {
 		shutDown()
 		pool{client: client}.sweep(ctx)
 		require.Empty(t, logged.String())
+	})
+}
+
+// The deletion of a job gets no response, and arrives when there is a new job of that name.
+func TestPool_FaultyWrites(t *testing.T) {
+	writes.Run(t, jobPrefix, func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
+		locks := concurrency.NewLocks(client)
+		defer service.Close(locks)
+		p := pool{client, locks, logStore{}, func(context.Context, string) (string, error) { return "", nil }}
+		submit := func() {
+			_, err := client.Put(t.Context(), "jobs/a", "")
+			require.NoError(t, err)
+		}
+		submit()
+		faults.DelayNext(time.Hour)
+		begin := time.Now()
+		require.Zero(t, p.sweep(t.Context()))
+		require.Less(t, time.Since(begin), 5*time.Second, "the worker and the job were blocked")
+		require.Equal(t, 1, p.sweep(t.Context()))
+		submit()
+		require.False(t, faults.Deliver(t))
+
+		faults.Refuse()
+		require.Zero(t, p.sweep(t.Context()), "so the worker pauses")
+		require.Len(t, etcdtest.Keys(t, client, jobPrefix), 1, "the job is left for another replica")
 	})
 }

@@ -54,11 +54,13 @@ type replica struct {
 	log      *slog.Logger
 	work     func(ctx context.Context, shard int, held *concurrency.Held) error
 
+	workers sync.WaitGroup
 	failing atomic.Bool // a failure has been logged, and etcd has not responded since
 }
 
 // run takes part until ctx is done, and returns when all workers have stopped.
 func (r *replica) run(ctx context.Context) {
+	defer r.workers.Wait() // after leaving the roster, so that a slow worker delays only its own shard
 	for ctx.Err() == nil {
 		r.report(ctx, r.locks.Do(ctx, roster, r.balance, concurrency.Shared()))
 		_ = service.Sleep(ctx, time.Second) // the loop checks ctx
@@ -67,8 +69,6 @@ func (r *replica) run(ctx context.Context) {
 
 // balance keeps a worker running for each shard of this replica, until ctx is done.
 func (r *replica) balance(ctx context.Context, _ *concurrency.Held) error {
-	var workers sync.WaitGroup
-	defer workers.Wait()
 	var stop [shards]context.CancelFunc // nil for the shards of others
 	for ; ctx.Err() == nil; _ = service.Sleep(ctx, time.Second) {
 		alive, err := r.alive(ctx)
@@ -82,7 +82,7 @@ func (r *replica) balance(ctx context.Context, _ *concurrency.Held) error {
 			case owner == r.identity && stop[shard] == nil:
 				ctx, cancel := context.WithCancel(ctx)
 				stop[shard] = cancel
-				workers.Go(func() { r.serve(ctx, shard) })
+				r.workers.Go(func() { r.serve(ctx, shard) })
 			case owner != r.identity && stop[shard] != nil:
 				stop[shard]()
 				stop[shard] = nil

@@ -21,6 +21,8 @@ type fleet struct {
 	t        *testing.T
 	etcd     *concurrencytest.Server
 	networks []*concurrencytest.Network
+	stops    []context.CancelFunc
+	slow     atomic.Int64         // the shard, from 1, whose worker takes 20 s to stop
 	workers  [shards]atomic.Int64 // the number of the replica, from 1
 	starts   atomic.Int64
 	messages atomic.Int64
@@ -44,11 +46,16 @@ func (f *fleet) add() {
 		f.starts.Add(1)
 		<-ctx.Done()
 		time.Sleep(500 * time.Millisecond) // to stop
+		if f.slow.Load() == int64(shard+1) {
+			time.Sleep(20 * time.Second)
+		}
 		f.workers[shard].Store(0)
 		return ctx.Err()
 	}
 	var running sync.WaitGroup
-	running.Go(func() { r.run(f.t.Context()) })
+	ctx, stop := context.WithCancel(f.t.Context())
+	f.stops = append(f.stops, stop)
+	running.Go(func() { r.run(ctx) })
 	f.t.Cleanup(func() {
 		running.Wait()
 		_ = locks.Close(context.Background()) // fails for a replica that is cut off
@@ -96,6 +103,21 @@ func TestShards_OthersTakeOverAfterACrash(t *testing.T) {
 		time.Sleep(13 * time.Second)
 		f.requireLoads(0, 66, 67, 67)
 		require.Less(t, f.starts.Load(), int64(70), "50 shards have to move")
+	})
+}
+
+func TestShards_SlowWorkerDelaysOnlyItsShardInAShutdown(t *testing.T) {
+	withFourReplicas(t, func(t *testing.T, f *fleet) {
+		leaving := f.workers[0].Load()
+		f.slow.Store(1)
+		f.stops[leaving-1]()
+		time.Sleep(3 * time.Second)
+		for shard := range f.workers {
+			require.NotZero(t, f.workers[shard].Load(), "shard %d has no worker", shard)
+		}
+		require.Equal(t, leaving, f.workers[0].Load())
+		time.Sleep(20 * time.Second)
+		f.requireLoads(0, 66, 67, 67)
 	})
 }
 
