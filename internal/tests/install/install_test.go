@@ -20,9 +20,8 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m, etcdtest.IgnoreServer()...) }
 
 const (
-	root      = "../../.."
-	private   = "private.example" // in the reader's GOPRIVATE from the start
-	oldServer = "v3.5.36"
+	root    = "../../.."
+	private = "private.example" // in the reader's GOPRIVATE from the start
 )
 
 // TestInstall runs the commands of each section of the page in a new module outside the checkout, and then
@@ -59,16 +58,18 @@ func TestInstall(t *testing.T) {
 			m.run(t, dir, "go env GOPRIVATE | grep "+private+" && go env GONOSUMDB | grep "+private)
 		})
 	}
-	t.Run("Keeping an embedded server", func(t *testing.T) {
-		dir := t.TempDir()
-		require.NoError(t, os.WriteFile(filepath.Join(dir, "embed.go"), []byte(importsServer), 0o600))
-		m.run(t, dir, "go mod init try && go get go.etcd.io/etcd/server/v3@"+oldServer+" && go mod tidy && go mod vendor")
-		require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(source), 0o600))
-		for _, block := range m.commands(t, "Keeping an embedded server") {
-			m.run(t, dir, block.script)
-		}
-		m.run(t, dir, "go mod vendor && grep '=> go.etcd.io/etcd/server/v3 "+oldServer+"' go.mod && go run .")
-	})
+	for _, version := range []string{"v3.5.36", "v3.6.17"} {
+		t.Run("Keeping an embedded server "+version, func(t *testing.T) {
+			dir := t.TempDir()
+			require.NoError(t, os.WriteFile(filepath.Join(dir, "embed.go"), []byte(importsServer), 0o600))
+			m.run(t, dir, "go mod init try && go get go.etcd.io/etcd/server/v3@"+version+" && go mod tidy && go mod vendor")
+			require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(source), 0o600))
+			for _, block := range m.commands(t, "Keeping an embedded server") {
+				m.run(t, dir, block.script)
+			}
+			m.run(t, dir, "go mod vendor && grep '=> go.etcd.io/etcd/server/v3 "+version+"' go.mod && go run .")
+		})
+	}
 	t.Run("The command", func(t *testing.T) {
 		bin := t.TempDir()
 		for _, block := range m.commands(t, "The command") {
