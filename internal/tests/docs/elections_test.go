@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"log/slog"
 	"os"
 	"regexp"
 	"strings"
@@ -12,11 +11,13 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/tests/docs/writes"
 )
 
 func openSession(ctx context.Context, client *clientv3.Client) (*concurrency.Session, error) {
@@ -35,7 +36,7 @@ func lead(ctx context.Context, e *concurrency.Election, stepDown <-chan struct{}
 	go func() { done <- job(jobCtx) }()
 	select {
 	case err := <-done:
-		return cmp.Or(ctx.Err(), err) // after a loss, err may be "signal: killed"
+		return cmp.Or(ctx.Err(), err)
 	case <-stepDown:
 		stop()
 		<-done // so that the next leader does not overlap with the job
@@ -46,17 +47,16 @@ func lead(ctx context.Context, e *concurrency.Election, stepDown <-chan struct{}
 func put(ctx context.Context, e *concurrency.Election, key, value string) error {
 	for ctx.Err() == nil {
 		attempt, cancel := context.WithTimeout(ctx, 2*time.Second)
-		resp, err := e.Session().Client().Txn(attempt).If(e.IsLeader()).Then(clientv3.OpPut(key, value)).Commit()
-		cancel()
-		switch {
-		case err != nil:
-			slog.Warn("write failed", "err", err)
-			time.Sleep(200 * time.Millisecond)
-		case resp.Succeeded:
+		_, err := concurrency.NewSTM(e.Session().Client(), func(stm concurrency.STM) error {
+			stm.Get(key) // so that an attempt that arrives late conflicts
+			stm.Put(key, value)
 			return nil
-		default:
-			return concurrency.ErrGuardFailed
+		}, concurrency.WithGuard(e.IsLeader()), concurrency.WithAbortContext(attempt))
+		cancel()
+		if !errors.Is(err, concurrency.ErrCommitUnknown) && !errors.Is(err, context.DeadlineExceeded) {
+			return err // nil, ErrGuardFailed, or an error that no retry would fix
 		}
+		time.Sleep(200 * time.Millisecond)
 	}
 	return ctx.Err()
 }
@@ -159,4 +159,44 @@ func TestPut_KeepsALeaderThroughStalls(t *testing.T) {
 			require.Len(t, etcdtest.Keys(t, client, "key"), 1)
 		})
 	}
+}
+
+func TestPut_LateAttemptLeavesALaterCheckpoint(t *testing.T) {
+	writes.Run(t, "checkpoint", func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
+		require.NoError(t, concurrency.RunLeader(t.Context(), client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {
+			faults.DelayNext(time.Hour)
+			require.NoError(t, put(ctx, e, "checkpoint", "1"))
+			require.NoError(t, put(ctx, e, "checkpoint", "2"))
+			faults.Deliver(t)
+			return nil
+		}))
+		require.Equal(t, "2", string(etcdtest.Keys(t, client, "checkpoint")[0].Value))
+	})
+}
+
+func TestPut_ReturnsAPermanentError(t *testing.T) {
+	writes.Run(t, "checkpoint", func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		faults.Refuse()
+		err := concurrency.RunLeader(ctx, client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {
+			return put(ctx, e, "checkpoint", "1")
+		})
+		require.ErrorIs(t, err, rpctypes.ErrPermissionDenied)
+	})
+}
+
+func TestPut_ShutdownDuringAWrite(t *testing.T) {
+	writes.Run(t, "checkpoint", func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
+		ctx, shutDown := context.WithCancel(t.Context())
+		defer shutDown()
+		faults.DelayNext(time.Hour)
+		err := concurrency.RunLeader(ctx, client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {
+			time.AfterFunc(time.Second, shutDown)
+			return put(ctx, e, "checkpoint", "1")
+		})
+		require.ErrorIs(t, err, context.Canceled)
+		require.Empty(t, etcdtest.Keys(t, client, "leader/"))
+		require.False(t, faults.Deliver(t))
+	})
 }

@@ -29,6 +29,10 @@ func TestGuide(t *testing.T) {
 	server := etcdtest.New(t)
 	dir := newModule(t, "main.go", service)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "main_test.go"), []byte(test), 0o600))
+	faulty, err := os.ReadFile("testdata/ship_test.go")
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "ship_test.go"), faulty, 0o600))
+	run(t, dir, "go", "mod", "edit", "-module", module+"/try") // so that ship_test.go may import internal packages
 	run(t, dir, "go", "vet", "-mod=mod", ".")
 
 	t.Run("the service ships an order once, and revokes its lease when it stops", func(t *testing.T) {
@@ -53,8 +57,10 @@ func TestGuide(t *testing.T) {
 		require.Empty(t, leases.Leases)
 	})
 
-	t.Run("its test passes", func(t *testing.T) {
-		require.Contains(t, run(t, dir, "go", "test", "-vet=off", "-ldflags=-s -w", "-v", "."), "--- PASS: TestLostLock")
+	t.Run("its test passes, and so does one with faulty writes", func(t *testing.T) {
+		out := run(t, dir, "go", "test", "-vet=off", "-ldflags=-s -w", "-v", ".")
+		require.Contains(t, out, "--- PASS: TestLostLock")
+		require.Contains(t, out, "--- PASS: TestFaultyWrites")
 	})
 
 	t.Run("its test fails if the work ignores the context of the lock", func(t *testing.T) {

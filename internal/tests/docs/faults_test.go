@@ -1,0 +1,153 @@
+//go:build check
+
+package docs
+
+import (
+	"bytes"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/server/v3/embed"
+
+	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/tests/docs/writes"
+)
+
+// TestExamples_FaultyWrites runs the examples that write with a write that is refused, and with one that times out and
+// arrives after the example has lost its locks.
+func TestExamples_FaultyWrites(t *testing.T) {
+	dir := newModule(t, "doc.go", "package concurrency")
+	for _, name := range []string{"example_test.go", "example_services_test.go"} {
+		text, err := os.ReadFile(filepath.Join(root, name))
+		require.NoError(t, err)
+		text = bytes.ReplaceAll(text, []byte(`"`+address+`"`), []byte("endpoint"))
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), text, 0o600))
+	}
+	endpoint := "package concurrency_test\nimport \"os\"\nvar endpoint = os.Getenv(\"ENDPOINT\")\n"
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "endpoint_test.go"), []byte(endpoint), 0o600))
+	run(t, dir, "go", "test", "-mod=mod", "-vet=off", "-ldflags=-s -w", "-c", "-o", "examples.exe", ".")
+
+	start := func(t *testing.T, example string, faults *writes.Faults) (*etcdtest.Cluster, *process) {
+		server := etcdtest.New(t, etcdtest.Config(func(_ int, cfg *embed.Config) {
+			cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, faults.ServerOption())
+		}))
+		t.Setenv("ENDPOINT", server.Endpoint(0))
+		return server, startProcess(t, filepath.Join(dir, "examples.exe"), "-test.run=^"+example+"$")
+	}
+	for _, e := range []struct {
+		name, prefix string
+		locked       bool
+	}{
+		{"ExampleWithGuard", "invoices", true},
+		{"ExampleMutex_Do", "report", true},
+		{"ExampleRWMutex", "config", true},
+		{"ExampleRunLeader", "cleaner/", true},
+		{"ExampleNewSTM", "accounts/bob", false},
+		{"ExampleNewSTM_json", "users/", false},
+		{"ExampleSTM_queue", "queue/", false},
+	} {
+		t.Run(e.name+"/refused", func(t *testing.T) {
+			faults := writes.Below(e.prefix)
+			faults.Refuse()
+			_, p := start(t, e.name, faults)
+			require.Error(t, p.exited.Wait(t))
+			require.Contains(t, p.output.String(), "permission denied")
+		})
+		t.Run(e.name+"/late", func(t *testing.T) {
+			faults := writes.Below(e.prefix)
+			faults.DelayNext(0)
+			server, p := start(t, e.name, faults)
+			require.Error(t, p.exited.Wait(t))
+			require.Contains(t, p.output.String(), "request timed out")
+			if e.locked {
+				expireLeases(t, server)
+				require.False(t, faults.Deliver(t), "the write of a former holder was applied")
+			}
+		})
+	}
+	t.Run("ExampleRunLeader/SIGTERM", func(t *testing.T) {
+		faults := writes.Below("cleaner/")
+		faults.DelayNext(time.Hour)
+		server, p := start(t, "ExampleRunLeader", faults)
+		etcdtest.Eventually(t, func() bool { return faults.Count() > 0 }, "the write")
+		require.Error(t, p.terminate(t), "the example has printed its usual output, although its write has failed")
+		requireNoLeases(t, server)
+		require.False(t, faults.Deliver(t))
+	})
+}
+
+func TestElectionProgram_ResignsOnSIGTERM(t *testing.T) {
+	page, err := os.ReadFile(filepath.Join(root, "docs", "elections.md"))
+	require.NoError(t, err)
+	server := etcdtest.New(t)
+	text := strings.NewReplacer(address, server.Endpoint(0), "return nil", "<-ctx.Done(); return nil").
+		Replace(string(program.FindSubmatch(page)[1]))
+	dir := newModule(t, "main.go", text)
+	run(t, dir, "go", "build", "-mod=mod", "-ldflags=-s -w", "-o", "try.exe", ".")
+	p := startProcess(t, filepath.Join(dir, "try.exe"))
+	etcdtest.WaitKeys(t, server.Client(t), "leaders/", 1)
+	require.NoError(t, p.terminate(t))
+	requireNoLeases(t, server)
+}
+
+func TestServices_RevokeTheirLeasesOnSIGTERM(t *testing.T) {
+	dir := t.TempDir()
+	run(t, filepath.Join(root, "examples"), "go", "build", "-ldflags=-s -w", "-o", dir, "./...")
+	services, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	require.NotEmpty(t, services)
+	for _, service := range services {
+		t.Run(service.Name(), func(t *testing.T) {
+			server, listen := etcdtest.New(t), freeAddress(t)
+			p := startProcess(t, filepath.Join(dir, service.Name()), "-endpoints", server.Endpoint(0), "-listen", listen)
+			await(t, "GET", "http://"+listen+"/ready", "")
+			etcdtest.WaitLeases(t, server.Client(t), 1)
+			require.NoError(t, p.terminate(t))
+			requireNoLeases(t, server)
+		})
+	}
+}
+
+// A process runs until the test ends, at the latest.
+type process struct {
+	cmd    *exec.Cmd
+	exited *etcdtest.Call
+	output bytes.Buffer // may be read after the exit
+}
+
+func startProcess(t *testing.T, path string, args ...string) *process {
+	p := &process{cmd: exec.CommandContext(t.Context(), path, args...)}
+	p.cmd.Stdout, p.cmd.Stderr = &p.output, &p.output
+	require.NoError(t, p.cmd.Start())
+	p.exited = etcdtest.Go(p.cmd.Wait)
+	return p
+}
+
+// terminate sends SIGTERM and waits for the exit.
+func (p *process) terminate(t *testing.T) error {
+	require.NoError(t, p.cmd.Process.Signal(syscall.SIGTERM))
+	return p.exited.Wait(t)
+}
+
+func expireLeases(t *testing.T, server *etcdtest.Cluster) {
+	client := server.Client(t)
+	resp, err := client.Leases(t.Context())
+	require.NoError(t, err)
+	for _, lease := range resp.Leases {
+		_, _ = client.Revoke(t.Context(), lease.ID) // it may have expired meanwhile
+	}
+	requireNoLeases(t, server)
+}
+
+func requireNoLeases(t *testing.T, server *etcdtest.Cluster) {
+	t.Helper()
+	resp, err := server.Client(t).Leases(t.Context())
+	require.NoError(t, err)
+	require.Empty(t, resp.Leases)
+}

@@ -1,0 +1,163 @@
+package docs
+
+import (
+	"context"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/tests/docs/writes"
+)
+
+// The lines between "recipe" and "end" are those of transactions.md.
+
+func transferOnce(stm concurrency.STM, id string) error {
+	// recipe
+	if stm.Get("transfers/"+id) != "" {
+		return nil // an earlier commit was applied
+	}
+	stm.Put("transfers/"+id, "done")
+	// end
+	return increment(stm)
+}
+
+func underALock(
+	ctx context.Context, client *clientv3.Client, locks *concurrency.Locks, name string, transfer func(concurrency.STM) error,
+) (error, error) {
+	// recipe
+	var committed error
+	err := locks.Do(ctx, name, func(ctx context.Context, held *concurrency.Held) error {
+		_, committed = concurrency.NewSTM(client, transfer,
+			concurrency.WithGuard(held.IsOwner()), // one for each lock that you hold
+			concurrency.WithAbortContext(ctx))     // stops waiting when the lock is lost
+		return committed
+	})
+	// end
+	return committed, err
+}
+
+func book(stm concurrency.STM, name string, seats int) {
+	// recipe
+	begin, end := "bookings/", clientv3.GetPrefixRangeEnd("bookings/")
+	if len(stm.Range(begin, end)) < seats {
+		stm.Put("bookings/"+name, "")
+	}
+	// end
+}
+
+func take(stm concurrency.STM) (item []byte) {
+	// recipe
+	head := stm.RangeN("queue/", clientv3.GetPrefixRangeEnd("queue/"), 1)
+	if len(head) == 0 {
+		stm.Retry() // until there is an item
+	}
+	item = head[0].Value
+	stm.Del(string(head[0].Key))
+	// end
+	return item
+}
+
+func increment(stm concurrency.STM) error {
+	n, _ := strconv.Atoi(stm.Get("count"))
+	stm.Put("count", strconv.Itoa(n+1))
+	return nil
+}
+
+// attempt runs a transaction with a timeout.
+func attempt(t *testing.T, client *clientv3.Client, apply func(concurrency.STM) error) error {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	_, err := concurrency.NewSTM(client, apply, concurrency.WithAbortContext(ctx))
+	return err
+}
+
+func TestTransactionRecipes_AreOnThePage(t *testing.T) {
+	source, err := os.ReadFile("transactions_test.go")
+	require.NoError(t, err)
+	page, err := os.ReadFile("../../../docs/transactions.md")
+	require.NoError(t, err)
+	recipes := regexp.MustCompile(`(?ms)^\t// recipe\n(.*?)^\t// end$`).FindAllSubmatch(source, -1)
+	require.NotEmpty(t, recipes)
+	for _, recipe := range recipes {
+		require.Contains(t, string(page), strings.ReplaceAll(string(recipe[1]), "\t", "    "))
+	}
+}
+
+func TestTransferOnce_WithALateCommit(t *testing.T) {
+	for _, beforeTheRetry := range []bool{true, false} {
+		writes.Run(t, "transfers/", func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
+			transfer := func(stm concurrency.STM) error { return transferOnce(stm, "1") }
+			faults.DelayNext(time.Hour)
+			require.ErrorIs(t, attempt(t, client, transfer), concurrency.ErrCommitUnknown)
+			if beforeTheRetry {
+				require.True(t, faults.Deliver(t))
+			}
+			require.NoError(t, attempt(t, client, transfer))
+			if !beforeTheRetry {
+				require.False(t, faults.Deliver(t))
+			}
+			require.Equal(t, "1", string(etcdtest.Keys(t, client, "count")[0].Value))
+		})
+	}
+}
+
+func TestUnderALock_ShutdownAndRefusal(t *testing.T) {
+	writes.Run(t, "count", func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
+		locks := concurrency.NewLocks(client)
+		defer locks.Close(context.Background())
+		ctx, shutDown := context.WithCancel(t.Context())
+		time.AfterFunc(time.Second, shutDown)
+		faults.DelayNext(time.Hour)
+		committed, _ := underALock(ctx, client, locks, "lock", increment)
+		require.ErrorIs(t, committed, concurrency.ErrCommitUnknown)
+		etcdtest.WaitKeys(t, client, "lock/", 0)
+		require.False(t, faults.Deliver(t))
+
+		faults.Refuse()
+		committed, err := underALock(t.Context(), client, locks, "lock", increment)
+		require.Equal(t, rpctypes.ErrPermissionDenied, committed)
+		require.NotErrorIs(t, err, concurrency.ErrNotAcquired)
+	})
+}
+
+func TestBook_LateCommitDoesNotOverbook(t *testing.T) {
+	writes.Run(t, "bookings/", func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
+		try := func(name string, seats int) error {
+			return attempt(t, client, func(stm concurrency.STM) error { book(stm, name, seats); return nil })
+		}
+		faults.DelayNext(time.Hour)
+		require.ErrorIs(t, try("ann", 1), concurrency.ErrCommitUnknown)
+		require.NoError(t, try("bob", 1))
+		require.False(t, faults.Deliver(t))
+
+		faults.Refuse()
+		require.Equal(t, rpctypes.ErrPermissionDenied, try("ann", 2))
+	})
+}
+
+// The page warns of this.
+func TestTake_LateCommitRemovesTheItem(t *testing.T) {
+	writes.Run(t, "queue/", func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
+		try := func() error { return attempt(t, client, func(stm concurrency.STM) error { take(stm); return nil }) }
+		for _, key := range []string{"queue/1", "queue/2"} {
+			_, err := client.Put(t.Context(), key, "")
+			require.NoError(t, err)
+		}
+		faults.DelayNext(time.Hour)
+		require.ErrorIs(t, try(), concurrency.ErrCommitUnknown)
+		require.True(t, faults.Deliver(t))
+		require.Len(t, etcdtest.Keys(t, client, "queue/"), 1)
+
+		faults.Refuse()
+		require.Equal(t, rpctypes.ErrPermissionDenied, try())
+	})
+}
