@@ -148,7 +148,9 @@ func (c *cluster) restartAll(during func()) {
 
 func TestPassword_FailedLoginSaysWhyThereIsNoConnection(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
-		refuse := func(context.Context, string) (net.Conn, error) { return nil, errors.New("the certificate is not trusted") }
+		refuse := func(context.Context, string) (net.Conn, error) {
+			return nil, errors.New("the certificate is not trusted")
+		}
 		_, err := clientv3.New(clientv3.Config{
 			Endpoints: endpoints(c.members...), Username: "user", Password: "secret", DialTimeout: time.Second, Logger: c.logger,
 			DialOptions: append(failover.DialOptions(), grpc.WithContextDialer(refuse)),

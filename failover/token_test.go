@@ -2,6 +2,7 @@ package failover_test
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
 	"example.com/etcd/concurrency"
 )
@@ -24,7 +26,7 @@ func withToken(t *testing.T, c *cluster) func(*clientv3.Config) {
 	return func(config *clientv3.Config) { config.Token = resp.Token }
 }
 
-func TestToken_IsShownToTheSpareMembers(t *testing.T) {
+func TestToken_IsShownToAllMembers(t *testing.T) {
 	for kind, credentials := range map[string]func(*testing.T, *cluster) func(*clientv3.Config){
 		"Password": withPassword, "Token": withToken,
 	} {
@@ -42,11 +44,10 @@ func TestToken_IsShownToTheSpareMembers(t *testing.T) {
 			t.Run(kind+use, func(t *testing.T) {
 				inVirtualTime(t, func(t *testing.T, c *cluster) {
 					client := c.client(credentials(t, c))
-					m := c.inUse(client)
+					c.inUse(client)
 					tenMinutes(t, client)
-					require.Zero(t, m.count("probe"))
-					for _, spare := range c.except(m) {
-						require.InDelta(t, 12, spare.count("probe"), 1)
+					for _, m := range c.members {
+						require.InDelta(t, 12, m.count("probe"), 1)
 					}
 
 					time.Sleep(time.Minute)
@@ -69,7 +70,7 @@ func TestToken_IsShownAtOnceAfterAQuietTime(t *testing.T) {
 		c.forget()
 		within(t, moveTime, get(client))
 		time.Sleep(moveTime)
-		require.Equal(t, 2, c.count("probe"))
+		require.Equal(t, 3, c.count("probe"))
 	})
 }
 
@@ -96,6 +97,23 @@ func TestToken_IsNotShownAgainToAMemberThatRefusesIt(t *testing.T) {
 		require.Zero(t, load(t, 600, time.Second, time.Second, get(client)))
 		require.Equal(t, 2, restarted.count("probe"))
 	})
+}
+
+func TestToken_ThatHasExpiredDoesNotLockTheClientOut(t *testing.T) {
+	var strict atomic.Bool // as etcd 3.4.23 is once it has forgotten the token
+	refuseLogins := grpc.ChainUnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, serve grpc.UnaryHandler) (any, error) {
+		_, isLogin := req.(*pb.AuthenticateRequest)
+		if isLogin && strict.Load() && len(metadata.ValueFromIncomingContext(ctx, rpctypes.TokenFieldNameGRPC)) > 0 {
+			return nil, rpctypes.ErrGRPCInvalidAuthToken
+		}
+		return serve(ctx, req)
+	})
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client(withPassword(t, c))
+		time.Sleep(10 * time.Minute)
+		strict.Store(true)
+		within(t, moveTime, get(client))
+	}, refuseLogins)
 }
 
 // The stream that follows a crash is often opened with one of several logins, and the client keeps another.

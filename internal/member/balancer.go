@@ -1,6 +1,7 @@
 package member
 
 import (
+	"context"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -21,7 +22,8 @@ func (builder) Name() string { return balancerName }
 
 func (builder) Build(cc balancer.ClientConn, opts balancer.BuildOptions) balancer.Balancer {
 	s := &selector{watches: map[balancer.SubConn]*settled{}, strays: map[*call]struct{}{}, shown: time.Now()}
-	s.probe, s.readHeader = s.sendProbe, s.sendEmptyTxn
+	s.probe = s.sendProbe
+	s.readHeader = func(ctx context.Context, conn balancer.SubConn) { _ = s.sendEmptyTxn(ctx, conn) }
 	return &connections{base.NewBalancerBuilder(balancerName, picker{s}, base.Config{}).Build(cc, opts), s}
 }
 

@@ -12,6 +12,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
+
+	"example.com/etcd/concurrency/internal/rawclient"
 )
 
 // etcd's default tokens stay alive only on members that see them. So after a move, each request may be refused,
@@ -67,6 +69,19 @@ func (all *logins) intercept(
 		}
 	}
 	return status.FromContextError(ctx.Err()).Err()
+}
+
+// interceptRefusedLogin sends a login again without the client's token, if that is why it was refused. etcd 3.4.23
+// does so, and would lock the client out of a member that has lost the token in a restart.
+func interceptRefusedLogin(
+	ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+) error {
+	err := invoke(ctx, method, req, resp, cc, opts...)
+	if _, isLogin := req.(*pb.AuthenticateRequest); isLogin && errors.Is(rpctypes.Error(err), rpctypes.ErrInvalidAuthToken) {
+		rawclient.DropToken(cc)
+		return invoke(ctx, method, req, resp, cc, opts...)
+	}
+	return err
 }
 
 // join returns a recent login, or starts one that calls send. The caller has to wait for it.

@@ -22,7 +22,7 @@ func DialOptions() []grpc.DialOption {
 	return rawclient.Own(
 		grpc.WithDisableServiceConfig(), // that of etcd's resolver, which asks for round_robin
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"`+balancerName+`": {}}]}`),
-		grpc.WithChainUnaryInterceptor(shared.intercept, interceptRequest),
+		grpc.WithChainUnaryInterceptor(shared.intercept, interceptRefusedLogin, interceptRequest),
 		grpc.WithChainStreamInterceptor(interceptStream),
 	)
 }

@@ -38,7 +38,7 @@ func notAvoided(members []member) []member {
 // A selector chooses the member that a client uses.
 type selector struct {
 	probe      prober
-	readHeader func(context.Context, balancer.SubConn) error // for the term and the ID of the member in use
+	readHeader func(context.Context, balancer.SubConn) // for the term and the ID of the member in use
 
 	current  atomic.Pointer[stay] // nil before the first connection
 	inFlight inFlight
@@ -111,7 +111,7 @@ func (s *selector) restart() {
 	var ctx context.Context
 	ctx, s.stop = context.WithCancel(context.Background())
 	if len(s.strays) > 0 && st.memberID.Load() == 0 {
-		s.running.Go(func() { _ = s.readHeader(ctx, st.conn) })
+		s.running.Go(func() { s.readHeader(ctx, st.conn) })
 	}
 	others := slices.DeleteFunc(slices.Clone(s.members), func(m member) bool { return m.conn == st.conn })
 	if len(others) > 0 { // a suspicion is kept until there is a choice
@@ -154,7 +154,7 @@ func (s *selector) rest(ctx context.Context, st *stay, took time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, min(max(4*took, minRest), maxRest))
 	defer cancel()
 	if took > headStart { // the probe may have waited for an election
-		_ = s.readHeader(ctx, st.conn)
+		s.readHeader(ctx, st.conn)
 	}
 	for ctx.Err() == nil && time.Since(began) < max(4*time.Duration(st.usual.Load()), minRest) {
 		retry.Sleep(ctx, minRest)

@@ -15,7 +15,7 @@ import (
 
 // using returns a selector that uses the first of the members.
 func using(t *testing.T, conns ...balancer.SubConn) *selector {
-	s := &selector{probe: timedProbe, readHeader: func(context.Context, balancer.SubConn) error { return nil }}
+	s := &selector{probe: timedProbe, readHeader: func(context.Context, balancer.SubConn) {}}
 	t.Cleanup(s.close)
 	s.setConnected(conns[:1])
 	s.setConnected(conns)

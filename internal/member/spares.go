@@ -13,14 +13,14 @@ import (
 )
 
 // A member forgets one of etcd's default tokens when it has not seen it for five minutes. A client that moves there
-// would have to log in again, which it can't with Config.Token, and which etcd 3.4.23 refuses with an expired token.
-// So while the client is in use, it shows its token to the spare members, as the round robin would.
+// would have to log in again, which it can't with Config.Token. So while the client is in use, it shows its token to
+// all members. That includes the one in use, because old servers don't look at the token of a renewal.
 
 // showEvery is the least pause between two showings. It is short enough for tokens that live for only a minute.
 const showEvery = 50 * time.Second
 
-// extensible reports whether token is of the default kind, which has one dot. A JWT expires even if members see it.
-func extensible(token string) bool { return strings.Count(token, ".") == 1 }
+// extensible reports whether there is a token that lives longer if a member sees it. A JWT, with its two dots, does not.
+func extensible(token string) bool { return token != "" && strings.Count(token, ".") != 2 }
 
 // noteUse is called after a response. It has the token shown, at once if the last time is long enough ago.
 func (s *selector) noteUse() {
@@ -38,7 +38,7 @@ func (s *selector) showToken() {
 	s.shown = time.Now()
 	s.used.Store(false)
 	for _, m := range s.members {
-		if token := rawclient.Token(m.conn); extensible(token) && token != m.refused && m.conn != s.current.Load().conn {
+		if token := rawclient.Token(m.conn); extensible(token) && token != m.refused {
 			go s.show(token, m.conn)
 		}
 	}

@@ -23,8 +23,8 @@ const pingEvery = 2 * time.Second
 // A tokenStream keeps the token of a stream of watches alive when nothing else does. It pings: it asks for a
 // watch of no keys, which the member refuses after it has looked at the token.
 //
-// If the token expires all the same, as a JWT does, the next new watch breaks the stream off. etcd's client
-// then logs in, and opens another.
+// If the token of a stream that has stayed behind expires all the same, as a JWT does, the next new watch breaks
+// the stream off. etcd's client then logs in, and opens another.
 type tokenStream struct {
 	grpc.ClientStream
 	call *call
