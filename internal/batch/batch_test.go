@@ -194,7 +194,7 @@ func TestBatcher_CallerGivesUp(t *testing.T) {
 		unsent, sent := f.start(early, f.put("unsent/")), f.start(late, f.put("sent/"))
 		f.succeed(t, "patient/")
 		require.Equal(t, Result{Err: context.DeadlineExceeded}, <-unsent)
-		require.Equal(t, Result{Err: context.DeadlineExceeded, Uncertain: true}, <-sent)
+		require.Equal(t, Result{Err: context.DeadlineExceeded, Unanswered: 1}, <-sent)
 		require.Equal(t, [][]string{{"sent/", "patient/"}, {"patient/"}}, f.requests)
 	})
 }
@@ -221,7 +221,7 @@ func TestBatcher_CallerMissesItsResult(t *testing.T) {
 		c := &call{Call: f.put("a/")}
 		require.NoError(t, f.sendTogether(t.Context(), []*call{c}))
 		require.Positive(t, c.sent.Load(), "so it is uncertain")
-		require.False(t, c.outcome().Uncertain)
+		require.Zero(t, c.outcome().Unanswered)
 	})
 }
 
@@ -246,7 +246,7 @@ func TestBatcher_FalseGuard(t *testing.T) {
 			r := <-result
 			require.NoError(t, r.Err)
 			require.Equal(t, refused, r.Refused)
-			require.False(t, r.Uncertain)
+			require.Zero(t, r.Unanswered)
 		}
 		all := []string{"a/", "b/", "c/", "d/", "e/", "f/"}
 		require.Equal(t, [][]string{all, all, {"a/", "d/", "f/"}}, f.requests)
@@ -290,7 +290,7 @@ func TestBatcher_ClosedSessionLeavesAtOnceAndDelaysNobody(t *testing.T) {
 		require.NoError(t, closed.Close(t.Context(), 0))
 		synctest.Wait()
 		require.Len(t, first, 1)
-		require.Equal(t, Result{Err: lease.ErrSessionExpired, Uncertain: true}, <-first)
+		require.Equal(t, Result{Err: lease.ErrSessionExpired, Unanswered: 1}, <-first)
 		require.NoError(t, (<-second).Err)
 		require.Len(t, f.requests, 1)
 	})
@@ -336,7 +336,7 @@ func TestBatcher_DeletionBesideAPutOnAFullStore(t *testing.T) {
 				require.Error(t, (<-put).Err)
 				r := <-deletion
 				require.NoError(t, r.Err)
-				require.Equal(t, givesUp, r.Uncertain)
+				require.Equal(t, givesUp, r.Unanswered > 0)
 			})
 		})
 	}

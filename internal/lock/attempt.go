@@ -64,7 +64,7 @@ func (a *attempt) abandon(waits bool) cleanups {
 		return all
 	}
 	if t.Key != "" {
-		a.expectLateJoin()
+		a.expectLateJoins(1)
 	}
 	return append(all, a.sweepNow(a.txn.keys)...)
 }

@@ -179,9 +179,7 @@ func (e *Entry) joinInPlaceOf(ctx context.Context, former *heldTicket) (applied 
 	e.queue.mine = Ticket{Key: e.txn.key}
 	version := e.keyVersion(e.txn.key)
 	r := e.sendDeletion(ctx, former.Ticket, &former.deletions, e.txn.then(), rawclient.Guard{Key: e.txn.key})
-	if r.Uncertain {
-		e.expectLateJoin()
-	}
+	e.expectLateJoins(r.Unanswered)
 	if r.Err != nil || r.Refused {
 		return false
 	}

@@ -130,6 +130,23 @@ func TestDeferredClose_FindsALateJoin(t *testing.T) {
 	})
 }
 
+func TestDeferredClose_FindsTheSecondOfTwoLateJoins(t *testing.T) {
+	eachHandler(t, func(t *testing.T, h handler) {
+		h.network.SetRoundTrip(virtual.RoundTrip{Min: 1200 * time.Millisecond, Max: 1200 * time.Millisecond})
+		time.AfterFunc(700*time.Millisecond, func() {
+			h.network.SetRoundTrip(virtual.RoundTrip{Min: time.Millisecond, Max: time.Millisecond})
+			h.cancel()
+		})
+		brief, cancel := context.WithTimeout(h.ctx, 150*time.Millisecond)
+		defer cancel()
+		require.ErrorIs(t, h.take(brief), context.DeadlineExceeded)
+		require.ErrorIs(t, h.take(h.ctx), context.Canceled)
+		require.Equal(t, context.Canceled, h.close())
+		time.Sleep(5 * time.Second)
+		require.Empty(t, etcdtest.Keys(t, h.outside, h.name))
+	})
+}
+
 func TestDeferredClose_SendsNothingAfterATTL(t *testing.T) {
 	eachHandler(t, func(t *testing.T, h handler) {
 		require.NoError(t, h.take(h.ctx))

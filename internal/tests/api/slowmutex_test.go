@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -162,4 +163,29 @@ func TestSlowMutex_LaterCallDoesNotOvertake(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestSlowMutex_CallsInQuickSuccessionKeepTheirOrder(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, network := remote(b)
+		sessions := []*concurrency.Session{session(t, c), session(t, c), session(t, c), session(t, c)}
+		on := warmSession(t, library.Here, c, network)
+		network.SetRoundTrip(virtual.RoundTrip{Min: 850 * time.Millisecond, Max: 850 * time.Millisecond})
+		var s stream
+		s.run(t, on, 300, func(i int) {
+			if i%20 != 0 {
+				return
+			}
+			var served atomic.Int64
+			for turn, asking := range sessions {
+				s.calls.Go(func() {
+					time.Sleep(time.Duration(turn) * 200 * time.Microsecond)
+					m := concurrency.NewMutex(asking, fmt.Sprint("reports/", i))
+					assert.NoError(t, m.Lock(t.Context()))
+					assert.EqualValues(t, turn, served.Add(1)-1)
+					assert.NoError(t, m.Unlock(t.Context()))
+				})
+			}
+		})
+	})
 }
