@@ -105,7 +105,7 @@ func (l *Lease) Orphan() {
 }
 
 // Close ends the session, waits for its renewals and background work, and revokes the lease. ctx bounds
-// only the revocation; the rest is canceled and returns promptly.
+// only the revocation. The rest is canceled and returns promptly, except for a hook that blocks.
 //
 // If ctx or Config.Ctx is done already, no revocation will delete the keys. So the calls and the background work
 // get the grace period to do that, in case the program is about to exit.
