@@ -15,6 +15,7 @@ import (
 
 // Locker lets each job run on one scheduler at a time. The others skip the run, because waiting would
 // repeat it. A scheduler whose clock is behind by more than the job takes still repeats the run.
+// A loss of the lock stops no running job, so shut the scheduler down before you close Locks.
 type Locker struct{ Locks *concurrency.Locks }
 
 // Lock implements [gocron.Locker].
@@ -43,10 +44,16 @@ func (e *Elector) IsLeader(context.Context) error {
 	return nil
 }
 
-// Run campaigns until ctx is done.
-func (e *Elector) Run(ctx context.Context, client *clientv3.Client, identity string) error {
-	return concurrency.RunLeader(ctx, client, concurrency.Name("leaders", "gocron"), identity, func(ctx context.Context) error {
-		<-ctx.Done()
-		return ctx.Err()
+// Run campaigns until ctx is done. A leader then stops the jobs of its scheduler, and waits for them
+// before it resigns, but no longer than gocron.WithStopTimeout. A loss of the leadership stops no running job.
+func (e *Elector) Run(ctx context.Context, client *clientv3.Client, identity string, scheduler gocron.Scheduler) error {
+	return concurrency.RunLeader(ctx, client, concurrency.Name("leaders", "gocron"), identity, func(leading context.Context) error {
+		<-leading.Done()
+		if ctx.Err() != nil {
+			if err := scheduler.StopJobs(); err != nil {
+				return err
+			}
+		}
+		return leading.Err()
 	}, concurrency.WithTTL(10), concurrency.WithSafetyMargin(2*time.Second), concurrency.WithStatus(&e.status))
 }

@@ -8,10 +8,13 @@ import (
 	"github.com/go-co-op/gocron/v2"
 	"github.com/google/uuid"
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/tests/docs/writes"
 )
 
 // scheduler starts a scheduler that runs until the test ends.
@@ -65,6 +68,25 @@ func skipsARunningJob(t *testing.T, etcd *concurrencytest.Server) {
 	etcdtest.WaitKeys(t, client, "locks/gocron/report/", 0)
 }
 
+// gocron unlocks with the context of the job, which a shutdown has canceled.
+func TestLocker_ShutdownAndRefusal(t *testing.T) {
+	writes.Run(t, "locks/gocron/", func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
+		locks := concurrency.NewLocks(client)
+		defer locks.Close(context.Background())
+		ctx, shutDown := context.WithCancel(t.Context())
+		defer shutDown()
+		held, err := Locker{locks}.Lock(ctx, "report")
+		require.NoError(t, err)
+		shutDown()
+		require.NoError(t, held.Unlock(ctx))
+		etcdtest.WaitKeys(t, client, "locks/gocron/", 0)
+
+		faults.Refuse()
+		_, err = Locker{locks}.Lock(t.Context(), "report")
+		require.ErrorIs(t, err, rpctypes.ErrPermissionDenied)
+	})
+}
+
 // spyElector reports the results of IsLeader.
 type spyElector struct {
 	*Elector
@@ -98,12 +120,46 @@ func TestElector_OnlyTheLeaderRunsJobs(t *testing.T) {
 	require.Empty(t, ran)
 
 	ctx, cancel := context.WithCancel(t.Context())
-	ended := etcdtest.Go(func() error { return elector.Run(ctx, client, "host-1") })
+	ended := etcdtest.Go(func() error { return elector.Run(ctx, client, "host-1", s) })
 	for receive(t, elector.results) != nil {
 		etcdtest.Keys(t, client, "leaders/gocron/")
 	}
 	receive(t, ran)
 	cancel()
+	require.Equal(t, context.Canceled, ended.Wait(t))
+	etcdtest.WaitKeys(t, client, "leaders/gocron/", 0)
+}
+
+// If the leader resigned first, the next one could start a job that is still running here.
+func TestElector_ShutdownStopsTheJobsBeforeItResigns(t *testing.T) {
+	client := etcdtest.New(t).Client(t)
+	var elector Elector
+	s := scheduler(t, gocron.WithDistributedElector(&elector), gocron.WithStopTimeout(time.Minute))
+	ctx, shutDown := context.WithCancel(t.Context())
+	defer shutDown()
+	ended := etcdtest.Go(func() error { return elector.Run(ctx, client, "host-1", s) })
+	etcdtest.Eventually(t, func() bool { return elector.IsLeader(ctx) == nil }, "the leadership")
+
+	began, canceled := make(chan struct{}), make(chan struct{})
+	job, finish := context.WithCancel(t.Context())
+	defer finish()
+	_, err := s.NewJob(gocron.OneTimeJob(gocron.OneTimeJobStartImmediately()), gocron.NewTask(func(ctx context.Context) {
+		close(began)
+		<-ctx.Done()
+		close(canceled)
+		<-job.Done()
+	}))
+	require.NoError(t, err)
+	receive(t, began)
+	shutDown()
+	select {
+	case <-canceled:
+	case <-ended.Done():
+		t.Fatal("the leader has resigned while its job runs")
+	}
+	etcdtest.RequireBlocked(t, ended)
+	require.Len(t, etcdtest.Keys(t, client, "leaders/gocron/"), 1)
+	finish()
 	require.Equal(t, context.Canceled, ended.Wait(t))
 	etcdtest.WaitKeys(t, client, "leaders/gocron/", 0)
 }
