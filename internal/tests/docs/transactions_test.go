@@ -66,6 +66,19 @@ func take(stm concurrency.STM) (item []byte) {
 	return item
 }
 
+func giveWay(client *clientv3.Client) (err error) {
+	// recipe
+	begin, end := "locks/sum/", clientv3.GetPrefixRangeEnd("locks/sum/")
+	_, err = concurrency.NewSTM(client, func(stm concurrency.STM) error {
+		if len(stm.Range(begin, end)) > 0 {
+			stm.Retry() // the long transaction goes first
+		}
+		return increment(stm)
+	}, concurrency.WithPrefetchRange(begin, end)) // saves a request
+	// end
+	return err
+}
+
 func increment(stm concurrency.STM) error {
 	n, _ := strconv.Atoi(stm.Get("count"))
 	stm.Put("count", strconv.Itoa(n+1))
@@ -108,6 +121,33 @@ func TestTransferOnce_WithALateCommit(t *testing.T) {
 			require.Equal(t, "1", string(etcdtest.Keys(t, client, "count")[0].Value))
 		})
 	}
+}
+
+func TestTransferOnce_RefusalLeavesNoID(t *testing.T) {
+	writes.Run(t, "count", func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
+		faults.Refuse()
+		for range 2 { // the second would report success if the first had left its ID
+			err := attempt(t, client, func(stm concurrency.STM) error { return transferOnce(stm, "1") })
+			require.Equal(t, rpctypes.ErrPermissionDenied, err)
+		}
+	})
+}
+
+func TestGiveWay_LateCommitDoesNotDisturbTheLongTransaction(t *testing.T) {
+	writes.Run(t, "count", func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
+		locks := concurrency.NewLocks(client)
+		defer locks.Close(context.Background())
+		faults.DelayNext(time.Second)
+		require.ErrorIs(t, giveWay(client), concurrency.ErrCommitUnknown)
+		require.NoError(t, locks.Do(t.Context(), "locks/sum", func(context.Context, *concurrency.Held) error {
+			require.False(t, faults.Deliver(t))
+			return nil
+		}))
+
+		faults.Refuse()
+		require.Equal(t, rpctypes.ErrPermissionDenied, giveWay(client))
+		require.Empty(t, etcdtest.Keys(t, client, "count"))
+	})
 }
 
 func TestUnderALock_ShutdownAndRefusal(t *testing.T) {
