@@ -3,6 +3,7 @@ package concurrency_test
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log"
 	"strconv"
@@ -31,11 +32,14 @@ func ExampleLocks_shards() {
 		for shard := 0; ctx.Err() == nil; shard = (shard + 1) % shards {
 			name := concurrency.Name("shards", strconv.Itoa(shard))
 			// Whether the shard is taken or its lock is lost, the worker moves on to the next one.
-			_ = locks.Do(ctx, name, func(ctx context.Context, _ *concurrency.Held) error {
+			err := locks.Do(ctx, name, func(ctx context.Context, _ *concurrency.Held) error {
 				started <- shard
 				<-ctx.Done() // serve the shard until then
 				return nil
 			}, concurrency.MaxWait(0))
+			if err != nil && !errors.Is(err, concurrency.ErrLocked) && ctx.Err() == nil {
+				log.Print(err)
+			}
 			time.Sleep(200 * time.Millisecond)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/server/v3/embed"
 
+	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/tests/docs/writes"
 )
@@ -71,6 +72,32 @@ func TestExamples_FaultyWrites(t *testing.T) {
 			}
 		})
 	}
+	// An example that carried on after these errors would wait forever.
+	for _, e := range []struct {
+		name, prefix string
+		spared       int
+	}{
+		{"ExampleBarrier", "barriers/", 1}, // the hold passes, the release does not
+		{"ExampleDoubleBarrier", "barriers/phase/ready", 0},
+		{"ExampleLeadersOf", "leaders/", 0},
+	} {
+		t.Run(e.name+"/refused", func(t *testing.T) {
+			faults := writes.Below(e.prefix)
+			faults.Spare(e.spared)
+			faults.Refuse()
+			_, p := start(t, e.name, faults)
+			require.Error(t, p.exited.Wait(t))
+			require.Contains(t, p.output.String(), "permission denied")
+		})
+	}
+	t.Run("ExampleLocks_shards/refused", func(t *testing.T) {
+		faults := writes.Below("shards/")
+		faults.Refuse()
+		_, p := start(t, "ExampleLocks_shards", faults)
+		etcdtest.Eventually(t, func() bool { return faults.Count() > 12 }, "the six workers to try again")
+		require.Error(t, p.terminate(t))
+		require.Contains(t, p.output.String(), concurrency.ErrNotAcquired.Error()) // the client logs the cause itself
+	})
 	t.Run("ExampleRunLeader/SIGTERM", func(t *testing.T) {
 		faults := writes.Below("cleaner/")
 		faults.DelayNext(time.Hour)
