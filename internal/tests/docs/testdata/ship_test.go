@@ -1,6 +1,6 @@
 package main
 
-// TestGuide adds this file to the guide's service.
+// TestGuide adds this file to the guide's service. The test runs in virtual time.
 
 import (
 	"context"
