@@ -99,21 +99,36 @@ func TestToken_IsNotShownAgainToAMemberThatRefusesIt(t *testing.T) {
 	})
 }
 
-func TestToken_ThatHasExpiredDoesNotLockTheClientOut(t *testing.T) {
-	var strict atomic.Bool // as etcd 3.4.23 is once it has forgotten the token
-	refuseLogins := grpc.ChainUnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, serve grpc.UnaryHandler) (any, error) {
+// refuseLogins refuses logins that carry a token while strict is true, as etcd 3.4.23 does with one that it has forgotten.
+func refuseLogins(strict *atomic.Bool) grpc.ServerOption {
+	return grpc.ChainUnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, serve grpc.UnaryHandler) (any, error) {
 		_, isLogin := req.(*pb.AuthenticateRequest)
 		if isLogin && strict.Load() && len(metadata.ValueFromIncomingContext(ctx, rpctypes.TokenFieldNameGRPC)) > 0 {
 			return nil, rpctypes.ErrGRPCInvalidAuthToken
 		}
 		return serve(ctx, req)
 	})
+}
+
+func TestToken_ThatHasExpiredDoesNotLockTheClientOut(t *testing.T) {
+	var strict atomic.Bool
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
 		client := c.client(withPassword(t, c))
 		time.Sleep(10 * time.Minute)
 		strict.Store(true)
 		within(t, moveTime, get(client))
-	}, refuseLogins)
+	}, refuseLogins(&strict))
+}
+
+func TestToken_SurvivesALoginOfTheProgram(t *testing.T) {
+	var strict atomic.Bool
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client(withToken(t, c))
+		strict.Store(true)
+		_, err := client.Authenticate(t.Context(), "user", "secret")
+		require.NoError(t, err)
+		within(t, moveTime, get(client))
+	}, refuseLogins(&strict))
 }
 
 // The stream that follows a crash is often opened with one of several logins, and the client keeps another.

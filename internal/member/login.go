@@ -78,8 +78,7 @@ func interceptRefusedLogin(
 ) error {
 	err := invoke(ctx, method, req, resp, cc, opts...)
 	if _, isLogin := req.(*pb.AuthenticateRequest); isLogin && errors.Is(rpctypes.Error(err), rpctypes.ErrInvalidAuthToken) {
-		rawclient.DropToken(cc)
-		return invoke(ctx, method, req, resp, cc, opts...)
+		return rawclient.WithoutToken(cc, func() error { return invoke(ctx, method, req, resp, cc, opts...) })
 	}
 	return err
 }

@@ -2,6 +2,7 @@ package rawclient
 
 import (
 	"context"
+	"fmt"
 	"reflect"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -16,8 +17,24 @@ type tokenCredentials interface {
 }
 
 // Token returns the auth token that etcd's client sends on one of gRPC's subchannels, or "".
-func Token[SubConn any](conn SubConn) string {
-	c := credentialsOf(field(conn, "ac"))
+func Token[SubConn any](conn SubConn) string { return tokenIn(credentialsOf(field(conn, "ac"))) }
+
+// WithoutToken calls send while etcd's client sends no auth token. It puts the token back, unless there is a new one
+// by then, because a login of the program itself does not replace it.
+func WithoutToken(conn *grpc.ClientConn, send func() error) error {
+	c := credentialsOf(reflect.ValueOf(conn))
+	if token := tokenIn(c); token != "" {
+		c.UpdateAuthToken("")
+		defer func() {
+			if tokenIn(c) == "" {
+				c.UpdateAuthToken(token)
+			}
+		}()
+	}
+	return send()
+}
+
+func tokenIn(c tokenCredentials) string {
 	if c == nil {
 		return ""
 	}
@@ -25,19 +42,13 @@ func Token[SubConn any](conn SubConn) string {
 	return md[rpctypes.TokenFieldNameGRPC]
 }
 
-// DropToken makes etcd's client send no auth token until its next login.
-func DropToken(conn *grpc.ClientConn) {
-	if c := credentialsOf(reflect.ValueOf(conn)); c != nil {
-		c.UpdateAuthToken("")
-	}
-}
-
 // credentialsOf searches the dial options of a channel or a subchannel. It may return nil.
 func credentialsOf(channel reflect.Value) tokenCredentials {
 	if f := fieldOf(fieldOf(fieldOf(reflect.Indirect(channel), "dopts"), "copts"), "PerRPCCredentials"); f.IsValid() {
 		all, _ := reflect.TypeAssert[[]credentials.PerRPCCredentials](f)
 		for _, c := range all {
-			if c, ok := c.(tokenCredentials); ok {
+			// Those of the program may do anything.
+			if c, ok := c.(tokenCredentials); ok && fmt.Sprintf("%T", c) == "*credentials.perRPCCredential" {
 				return c
 			}
 		}
