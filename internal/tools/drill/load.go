@@ -14,7 +14,7 @@ type load struct {
 }
 
 var loads = []load{
-	{name: "busy", title: "100 calls a second, each for a new name", interval: 10 * time.Millisecond},
+	{name: "busy", title: "50 calls a second, each for a new name", interval: 20 * time.Millisecond},
 	{name: "popular", title: "50 calls a second, all for one name", interval: 20 * time.Millisecond, oneName: true},
 	{name: "quiet", title: "2 calls a second, each for a new name", interval: 500 * time.Millisecond},
 }
