@@ -72,6 +72,9 @@ func (c *Client) LeaseCtx() context.Context { return c.leaseAPI().ctx }
 // StreamsMayLogIn reports whether opening a stream may cost the server a password check. The
 // credentials of a borrowed connection are unknown.
 func (c *Client) StreamsMayLogIn() bool {
+	if c.Closed() { // it opens none, and the program may be overwriting it with a new client
+		return false
+	}
 	return c.client.Username != "" || c.client.ActiveConnection() == nil && c.LeaseService() != nil
 }
 

@@ -76,7 +76,7 @@ func (c *Client) dial() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.planned = false
-		if !c.Disconnected() || time.Since(r.needed) >= maxRedial {
+		if c.Closed() || !c.Disconnected() || time.Since(r.needed) >= maxRedial {
 			r.asked, r.reason = time.Time{}, nil
 			return
 		}
