@@ -3,6 +3,7 @@ package failover_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"sync/atomic"
 	"testing"
@@ -178,11 +179,7 @@ func TestPassword_LoginsWithOtherCredentialsAreNotShared(t *testing.T) {
 // The client sends requests to all members in turn, so the logins for new streams may meet the frozen one.
 func TestPassword_SessionWithoutTheOptionsOutlastsLoginsThatAreStuck(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
-		config := clientv3.Config{Endpoints: endpoints(c.members...), Logger: c.logger, DialOptions: []grpc.DialOption{grpc.WithContextDialer(c.dial)}}
-		withPassword(t, c)(&config)
-		client, err := clientv3.New(config)
-		require.NoError(t, err)
-		defer client.Close()
+		client := clientWithoutTheOptions(t, c)
 		session, err := concurrency.NewSession(client, concurrency.WithTTL(10))
 		require.NoError(t, err)
 		time.Sleep(renewal + time.Second)
@@ -200,4 +197,43 @@ func TestPassword_SessionWithoutTheOptionsOutlastsLoginsThatAreStuck(t *testing.
 		time.Sleep(time.Minute)
 		require.NoError(t, session.Ctx().Err())
 	})
+}
+
+// The calls that wait for a login are hedged too, in vain, and sooner than the login if their TTL is short.
+func TestPassword_CallsWithoutTheOptionsOutlastALoginThatIsStuck(t *testing.T) {
+	for _, ttl := range []int{2, 3, 60} {
+		t.Run(fmt.Sprint("TTL", ttl), func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, c *cluster) {
+				client := clientWithoutTheOptions(t, c)
+				session, err := concurrency.NewSession(client, concurrency.WithTTL(ttl))
+				require.NoError(t, err)
+				defer session.Close()
+				// Setting the same password voids the token.
+				root := c.client(asRoot, func(config *clientv3.Config) { config.Password = "secret" })
+				_, err = root.UserChangePassword(t.Context(), "user", "secret")
+				require.NoError(t, err)
+
+				var logins, names atomic.Int64
+				c.setAll(only(func(string) (time.Duration, error) {
+					if logins.Add(1) == 1 {
+						return forever, nil
+					}
+					return 0, nil
+				}, "Authenticate"))
+				require.Zero(t, load(t, 20, 10*time.Millisecond, 1500*time.Millisecond, func(ctx context.Context) error {
+					return concurrency.NewMutex(session, fmt.Sprint("lock", names.Add(1))).TryLock(ctx)
+				}))
+				require.Greater(t, logins.Load(), int64(1))
+			})
+		})
+	}
+}
+
+func clientWithoutTheOptions(t *testing.T, c *cluster) *clientv3.Client {
+	config := clientv3.Config{Endpoints: endpoints(c.members...), Logger: c.logger, DialOptions: []grpc.DialOption{grpc.WithContextDialer(c.dial)}}
+	withPassword(t, c)(&config)
+	client, err := clientv3.New(config)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = client.Close() })
+	return client
 }

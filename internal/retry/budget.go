@@ -27,7 +27,8 @@ type budget struct {
 	responses int
 	latency   time.Duration // of the last response
 	responded time.Time     // when it came
-	lastSpent time.Time
+	lastSpent time.Time     // when the last extra request was sent, other than a login
+	lastLogin time.Time     // when the last extra login was sent
 }
 
 // newBudget returns a budget of one token. Clients often start together, and the budgets of all of
@@ -44,17 +45,22 @@ func newBudget() *budget {
 //
 // An empty budget must not block calls forever. So a request is free if neither the call nor the
 // client's last extra request is more recent than twice the current latency, clamped to the range
-// from least to most.
-func (b *budget) spend(ctx context.Context, began time.Time, least, most time.Duration) bool {
+// from least to most. For a login only extra logins count, or the calls that wait for it would take all
+// free requests.
+func (b *budget) spend(ctx context.Context, began time.Time, least, most time.Duration, forLogin bool) bool {
+	last := &b.lastSpent
+	if forLogin {
+		last = &b.lastLogin
+	}
 	for ctx.Err() == nil {
-		wait := b.trySpend(began, least, most)
+		wait := b.trySpend(began, least, most, last)
 		if wait <= 0 {
 			return true
 		}
 		select {
 		case b.spent <- struct{}{}:
 			b.mu.Lock()
-			b.lastSpent = time.Now()
+			*last = time.Now()
 			b.mu.Unlock()
 			return true
 		case <-time.After(min(wait, least)): // the latency may drop meanwhile
@@ -65,8 +71,8 @@ func (b *budget) spend(ctx context.Context, began time.Time, least, most time.Du
 }
 
 // trySpend takes a token or a free request. If there is neither, it returns the positive time until
-// a request will be free.
-func (b *budget) trySpend(began time.Time, least, most time.Duration) (wait time.Duration) {
+// a request will be free. last is lastSpent or lastLogin.
+func (b *budget) trySpend(began time.Time, least, most time.Duration, last *time.Time) (wait time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	select {
@@ -76,10 +82,10 @@ func (b *budget) trySpend(began time.Time, least, most time.Duration) (wait time
 		if began.Sub(b.responded) > pause { // the latency is out of date
 			pause = 0
 		}
-		wait = min(max(pause, least), most) - min(time.Since(began), time.Since(b.lastSpent))
+		wait = min(max(pause, least), most) - min(time.Since(began), time.Since(*last))
 	}
 	if wait <= 0 {
-		b.lastSpent = time.Now()
+		*last = time.Now()
 	}
 	return wait
 }
