@@ -203,7 +203,7 @@ func checkStrays(h History) (found []Violation) {
 	for _, life := range all(h, func(r Record) *Life { return r.Life }) {
 		at := position{life.Name, life.Lease}
 		who, ours := users[at]
-		if !ours || life.Deleted == 0 || life.Repeated {
+		if !ours || life.Deleted == 0 || life.Unknown {
 			continue
 		}
 		idle := time.Duration(0) // since when nobody has used it

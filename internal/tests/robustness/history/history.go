@@ -60,9 +60,9 @@ type Life struct {
 	Deleted int64         `json:"deleted,omitempty"` // the revision, 0: the key exists
 	Gone    time.Duration `json:"gone,omitempty"`    // when the event of the deletion arrived
 
-	Repeated bool `json:"repeated,omitempty"` // a proxy may have created it, without the knowledge of its session
-	Revived  bool `json:"revived,omitempty"`  // it began with a restore: the key had been deleted since the backup
-	Undone   bool `json:"undone,omitempty"`   // it ended with a restore: the key was not in the backup
+	Unknown bool `json:"unknown,omitempty"` // its session may not know of it: a proxy or a predecessor has put it
+	Revived bool `json:"revived,omitempty"` // it began with a restore: the key had been deleted since the backup
+	Undone  bool `json:"undone,omitempty"`  // it ended with a restore: the key was not in the backup
 }
 
 // Nested separates the name of a lock from the number of a lock below it.

@@ -114,6 +114,7 @@ func (w *worker) resume(ctx context.Context) {
 	}
 	old.leave()
 	old.Orphan()
+	w.noteOrphaned(old.lease)
 	if !closed(w.calm) && w.rnd.IntN(2) == 0 { // the lease may be about to expire
 		Pause(ctx, w.Plan.round(between(w.rnd, 0, old.ttl)))
 	}

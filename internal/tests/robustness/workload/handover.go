@@ -284,7 +284,7 @@ func (r *Run) unwantedKeys(h history.History, end time.Duration) (found []histor
 		}
 	}
 	for _, record := range h {
-		if record.Life == nil {
+		if record.Life == nil || record.Life.Unknown {
 			continue
 		}
 		life := *record.Life

@@ -75,8 +75,9 @@ type Run struct {
 	endings    []ending
 	followed   []followed
 	revoked    map[int64]revocation
-	denied     map[[2]string]string    // writes by key and value, and the error that says they were not committed
-	shared     map[int64]time.Duration // by token of a LocalMutex, since when sessions may have measured releases
+	orphaned   map[int64][]time.Duration // by lease, when its sessions were
+	denied     map[[2]string]string      // writes by key and value, and the error that says they were not committed
+	shared     map[int64]time.Duration   // by token of a LocalMutex, since when sessions may have measured releases
 }
 
 // New connects the operator and the nodes, of which node i uses the package libs[i]. The times of the run count from since.
@@ -84,7 +85,8 @@ func New(host Host, p Plan, since time.Time, libs ...library.Library) (*Run, err
 	r := &Run{
 		Host: host, Plan: p, rec: history.NewRecorderSince(since),
 		calm: make(chan struct{}), resting: make(chan struct{}),
-		revoked: map[int64]revocation{}, denied: map[[2]string]string{}, shared: map[int64]time.Duration{},
+		revoked: map[int64]revocation{}, orphaned: map[int64][]time.Duration{},
+		denied: map[[2]string]string{}, shared: map[int64]time.Duration{},
 	}
 	r.turns = make([]atomic.Int64, len(p.Demands))
 	r.audit = newAuditor(r.rec, host.Delay)
