@@ -381,7 +381,7 @@ func TestObserveSeesEtcdctl(t *testing.T) {
 	require.Equal(t, "theirs", observed())
 	e := a.election()
 	call := etcdtest.Go(func() error { return e.Campaign(t.Context(), "ours") })
-	a.line(2)
+	leader.prints(a.line(2)[0], "theirs") // before that, a signal ends it without a resignation
 	leader.signal(syscall.SIGINT)
 	require.NoError(t, call.Wait(t))
 	require.Equal(t, "ours", observed())
