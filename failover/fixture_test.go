@@ -58,11 +58,16 @@ func inVirtualTime(t *testing.T, test func(*testing.T, *cluster), opts ...grpc.S
 
 // client returns a client with the failover options, which come after those that configure sets.
 func (c *cluster) client(configure ...func(*clientv3.Config)) *clientv3.Client {
+	return c.clientWith(failover.DialOptions(), configure...)
+}
+
+// clientWith is client with the given options in place of the failover options.
+func (c *cluster) clientWith(options []grpc.DialOption, configure ...func(*clientv3.Config)) *clientv3.Client {
 	config := clientv3.Config{Endpoints: endpoints(c.members...), Logger: c.logger}
 	for _, f := range configure {
 		f(&config)
 	}
-	config.DialOptions = append(append(config.DialOptions, grpc.WithContextDialer(c.dial)), failover.DialOptions()...)
+	config.DialOptions = append(append(config.DialOptions, grpc.WithContextDialer(c.dial)), options...)
 	client, err := clientv3.New(config)
 	require.NoError(c.t, err)
 	c.t.Cleanup(func() { client.Close() })

@@ -179,7 +179,7 @@ func TestPassword_LoginsWithOtherCredentialsAreNotShared(t *testing.T) {
 // The client sends requests to all members in turn, so the logins for new streams may meet the frozen one.
 func TestPassword_SessionWithoutTheOptionsOutlastsLoginsThatAreStuck(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
-		client := clientWithoutTheOptions(t, c)
+		client := c.clientWith(nil, withPassword(t, c))
 		session, err := concurrency.NewSession(client, concurrency.WithTTL(10))
 		require.NoError(t, err)
 		time.Sleep(renewal + time.Second)
@@ -204,7 +204,7 @@ func TestPassword_CallsWithoutTheOptionsOutlastALoginThatIsStuck(t *testing.T) {
 	for _, ttl := range []int{2, 3, 60} {
 		t.Run(fmt.Sprint("TTL", ttl), func(t *testing.T) {
 			inVirtualTime(t, func(t *testing.T, c *cluster) {
-				client := clientWithoutTheOptions(t, c)
+				client := c.clientWith(nil, withPassword(t, c))
 				session, err := concurrency.NewSession(client, concurrency.WithTTL(ttl))
 				require.NoError(t, err)
 				defer session.Close()
@@ -227,13 +227,4 @@ func TestPassword_CallsWithoutTheOptionsOutlastALoginThatIsStuck(t *testing.T) {
 			})
 		})
 	}
-}
-
-func clientWithoutTheOptions(t *testing.T, c *cluster) *clientv3.Client {
-	config := clientv3.Config{Endpoints: endpoints(c.members...), Logger: c.logger, DialOptions: []grpc.DialOption{grpc.WithContextDialer(c.dial)}}
-	withPassword(t, c)(&config)
-	client, err := clientv3.New(config)
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = client.Close() })
-	return client
 }
