@@ -44,8 +44,10 @@ func TestContracts(t *testing.T) {
 				t.Logf("%s is not run: %s", r.Obsolete.Tests, r.Obsolete.Because)
 			}
 			failures := r.runContract(t)
-			// What upstream's package does says nothing about this one, and a release may expect a crash that is mere chance.
-			maps.DeleteFunc(failures, func(_, output string) bool { return strings.Contains(output, "the row says that upstream") })
+			// The releases expect upstream's Locker to crash, which now and then it does not.
+			maps.DeleteFunc(failures, func(name, output string) bool {
+				return strings.Contains(name, "/L13/eight/upstream") && strings.Contains(output, `"the process died"; it holds`)
+			})
 			for _, c := range r.Corrected {
 				require.NotEmpty(t, c.Because, "no reason for %s", c.Tests)
 				before := len(failures)
