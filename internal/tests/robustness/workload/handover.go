@@ -26,8 +26,16 @@ func (n *Node) noticeTime(trip, silent time.Duration) time.Duration {
 
 // openings returns how many other watches the client may have to create first. Each takes a round trip, because etcd's
 // client creates the watches of a stream one after the other (watchGRPCStream.run in client/v3's watch.go).
+//
+// In a burst, a worker needs many watches at once. This package then opens another stream when four wait on each
+// (maxPending in internal/watch), so a watch may be the fourth. The bursts are too small to need much more than its eight
+// streams.
 func (n *Node) openings() time.Duration {
-	return time.Duration(n.Plan.Workers*max(n.Plan.Requests, 1) + len(n.Plan.Background) - 1)
+	watches := n.Plan.Workers*max(n.Plan.Requests, 1) + len(n.Plan.Background)
+	if slices.ContainsFunc(n.Plan.Kinds, func(k Kind) bool { return k.Bursts }) {
+		watches = max(watches, 4)
+	}
+	return time.Duration(watches - 1)
 }
 
 // unaffected reports whether no fault has affected a node in a span, and in the time before it for which a watch may be

@@ -46,6 +46,16 @@ func TestLateHandovers(t *testing.T) {
 	assert.NotEmpty(t, late(3, 206251*time.Millisecond))
 }
 
+func TestOpeningsOfBursts(t *testing.T) {
+	openings := func(workers int, kinds ...Kind) time.Duration {
+		return oneNode(Plan{Workers: workers, Burst: 40, Kinds: kinds}).Nodes[0].openings()
+	}
+	single, burst := Kind{}, Kind{Bursts: true}
+	assert.EqualValues(t, 1, openings(2, single))
+	assert.EqualValues(t, 3, openings(2, single, burst), "a watch may be the fourth on its stream")
+	assert.EqualValues(t, 5, openings(6, single, burst))
+}
+
 func TestTurnOf(t *testing.T) {
 	life := func(token int64, kind string, gone time.Duration) history.Record {
 		return history.Record{Life: &history.Life{Name: "a", Token: token, Kind: kind, Deleted: 100, Gone: gone}}
