@@ -608,15 +608,21 @@ func lockerTwo(e *env) error {
 
 func lockerEight(e *env) error {
 	l := e.party(partyOptions{}).session.NewLocker(e.name)
-	rounds := 25
-	if !ours(e.lib) {
-		rounds = 500 // upstream's crashes only when calls interleave badly, usually within a few rounds
+	// Upstream lets a second caller in, whose Unlock then panics. The loops below would leave that to chance.
+	l.Lock()
+	second := etcdtest.Go(func() error { l.Lock(); return nil })
+	returned(second, e.early)
+	l.Unlock()
+	if err := ends(second, ample, nil); err != nil {
+		return err
 	}
+	l.Unlock()
+
 	var inside, together atomic.Int32
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {
-			for range rounds {
+			for range 25 {
 				l.Lock()
 				if inside.Add(1) > 1 {
 					together.Add(1)
