@@ -31,6 +31,8 @@ func (p *part) inChild(t *testing.T, lib library.Library, v variant, r row) erro
 	out, err := cmd.CombinedOutput()
 	failure, readErr := os.ReadFile(file)
 	switch {
+	case strings.Contains(string(out), "panic: test timed out"): // not the death that a row may expect
+		return fmt.Errorf("the process hangs: %s", out)
 	case readErr != nil:
 		return fmt.Errorf("the process died: %w: %s", err, firstPanic(string(out)))
 	case string(failure) != "":
