@@ -381,7 +381,7 @@ func TestObserveSeesEtcdctl(t *testing.T) {
 	require.Equal(t, "theirs", observed())
 	e := a.election()
 	call := etcdtest.Go(func() error { return e.Campaign(t.Context(), "ours") })
-	leader.prints(a.line(2)[0], "theirs") // before that, a signal ends it without a resignation
+	leader.prints(a.line(2)[0], "theirs") // etcdctl resigns on a signal only after it has printed its key
 	leader.signal(syscall.SIGINT)
 	require.NoError(t, call.Wait(t))
 	require.Equal(t, "ours", observed())
