@@ -611,7 +611,7 @@ func lockerEight(e *env) error {
 	// Upstream lets a second caller in, whose Unlock then panics. The loops below would leave that to chance.
 	l.Lock()
 	second := etcdtest.Go(func() error { l.Lock(); return nil })
-	returned(second, e.early)
+	returned(second, e.early) // only gives it time to get in; lockerTwo reports that
 	l.Unlock()
 	if err := ends(second, ample, nil); err != nil {
 		return err

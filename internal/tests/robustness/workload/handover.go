@@ -27,9 +27,8 @@ func (n *Node) noticeTime(trip, silent time.Duration) time.Duration {
 // openings returns how many other watches the client may have to create first. Each takes a round trip, because etcd's
 // client creates the watches of a stream one after the other (watchGRPCStream.run in client/v3's watch.go).
 //
-// In a burst, a worker needs many watches at once. The library opens another stream when four are pending on each
-// (maxPending in internal/watch), so three are ahead at most. That holds until it has eight streams, which the bursts
-// hardly ever fill.
+// In a burst, a worker needs many watches at once. Without a password, internal/watch opens another stream when four are
+// pending on each, so three are ahead at most. That holds up to eight streams, which the bursts hardly ever fill.
 func (n *Node) openings() time.Duration {
 	watches := n.Plan.Workers*max(n.Plan.Requests, 1) + len(n.Plan.Background)
 	if slices.ContainsFunc(kindsFor(n.lib, n.Plan.Kinds), func(k Kind) bool { return k.Bursts }) {

@@ -47,13 +47,16 @@ func TestLateHandovers(t *testing.T) {
 }
 
 func TestOpeningsOfBursts(t *testing.T) {
-	openings := func(workers int, kinds ...Kind) time.Duration {
-		return oneNode(Plan{Workers: workers, Burst: 40, Kinds: kinds}).Nodes[0].openings()
+	openings := func(lib library.Library, workers int, kinds ...Kind) time.Duration {
+		n := oneNode(Plan{Workers: workers, Burst: 40, Kinds: kinds}).Nodes[0]
+		n.lib = lib
+		return n.openings()
 	}
-	single, burst := Kind{}, Kind{Bursts: true}
-	assert.EqualValues(t, 1, openings(2, single))
-	assert.EqualValues(t, 3, openings(2, single, burst), "a watch may be the fourth on its stream")
-	assert.EqualValues(t, 5, openings(6, single, burst))
+	single, burst := Kind{}, Kind{Here: true, Bursts: true}
+	assert.EqualValues(t, 1, openings(library.Here, 2, single))
+	assert.EqualValues(t, 3, openings(library.Here, 2, single, burst), "a watch may be the fourth on its stream")
+	assert.EqualValues(t, 5, openings(library.Here, 6, single, burst))
+	assert.EqualValues(t, 1, openings(library.Upstream, 2, single, burst), "such a node starts no bursts")
 }
 
 func TestTurnOf(t *testing.T) {
