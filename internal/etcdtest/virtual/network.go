@@ -12,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -57,9 +58,10 @@ const (
 	Sent     What = "sent"
 	Arrived  What = "arrived" // the server begins to carry it out
 	Answered What = "answered"
-	Hit      What = "hit"   // by a fault
-	Asked    What = "asked" // a renewal was sent on a stream; the detail is the lease
-	Told     What = "told"  // its answer has arrived
+	Unsent   What = "unsent" // the client was closed before, so the call has no number
+	Hit      What = "hit"    // by a fault
+	Asked    What = "asked"  // a renewal was sent on a stream; the detail is the lease
+	Told     What = "told"   // its answer has arrived
 )
 
 // String is one line of a trace.
@@ -83,6 +85,9 @@ const burst = 5000
 // largest is the size in bytes of the largest request that client/v3 sends.
 const largest = 2 << 20
 
+// errClosing is how gRPC fails the calls on a closed connection.
+var errClosing = status.Error(codes.Canceled, "grpc: the client connection is closing")
+
 // Network lies between one client and the server. It is the connection of the client: every
 // call and every message of a stream passes it. Its methods may be called from any goroutine
 // of the bubble.
@@ -90,6 +95,7 @@ type Network struct {
 	name   string
 	bubble *Bubble
 	client *clientv3.Client // written before the first call, and never after
+	closed chan struct{}    // closed when the client's connection is
 
 	mu      sync.Mutex // guards the fields below; never held across a wait
 	rng     *rand.Rand
@@ -115,7 +121,7 @@ type refusal struct {
 }
 
 func newNetwork(b *Bubble, name string) *Network {
-	n := &Network{name: name, bubble: b, rng: b.Rand("network " + name)}
+	n := &Network{name: name, bubble: b, closed: make(chan struct{}), rng: b.Rand("network " + name)}
 	n.rates, n.hits = make([]float64, len(table)), make([]int, len(table))
 	n.first = n.rng.IntN(links)
 	return n
@@ -298,7 +304,7 @@ func (p *pending) answer(resp proto.Message, err error) {
 func (n *Network) Invoke(
 	ctx context.Context, name string, req, reply any, opts ...grpc.CallOption,
 ) error {
-	if err := n.connect(ctx, opts); err != nil {
+	if err := n.connect(ctx, name, opts); err != nil {
 		return err
 	}
 	if size := proto.Size(req.(proto.Message)); size > largest {
@@ -337,7 +343,11 @@ func (n *Network) Invoke(
 
 // connect waits until the server is running if the call has the option [grpc.WaitForReady], which
 // client/v3 sets by default. Other calls to a stopped server are refused.
-func (n *Network) connect(ctx context.Context, opts []grpc.CallOption) error {
+func (n *Network) connect(ctx context.Context, method string, opts []grpc.CallOption) error {
+	if n.over(ctx) == errClosing {
+		n.record(0, kindOf(method), Unsent, "")
+		return errClosing
+	}
 	waits := false
 	for _, opt := range opts {
 		if o, ok := opt.(grpc.FailFastCallOption); ok {
@@ -348,10 +358,20 @@ func (n *Network) connect(ctx context.Context, opts []grpc.CallOption) error {
 		select {
 		case <-started:
 		case <-ctx.Done():
-		case <-n.client.Ctx().Done():
+		case <-n.closed:
 		}
 	}
 	return n.over(ctx)
+}
+
+// awaitClose closes n.closed with the client's connection. The client's context can't stand in for that, because it
+// also ends with Config.Context, and a client goes on working after that.
+func (n *Network) awaitClose() {
+	conn := n.client.ActiveConnection()
+	for state := conn.GetState(); state != connectivity.Shutdown; state = conn.GetState() {
+		conn.WaitForStateChange(context.Background(), state)
+	}
+	close(n.closed)
 }
 
 // await waits for an answer until the caller has given up.
@@ -360,7 +380,7 @@ func (n *Network) await(ctx context.Context, p *pending) error {
 	case <-p.done:
 		return p.err
 	case <-ctx.Done():
-	case <-n.client.Ctx().Done():
+	case <-n.closed:
 	}
 	select {
 	case <-p.done: // at the same instant: an answer that is there counts
@@ -435,8 +455,8 @@ func (n *Network) over(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return status.FromContextError(err).Err()
 	}
-	if n.client.Ctx().Err() != nil {
-		return status.Error(codes.Canceled, "grpc: the client connection is closing")
+	if n.client.ActiveConnection().GetState() == connectivity.Shutdown {
+		return errClosing
 	}
 	return nil
 }

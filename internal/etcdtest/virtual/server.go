@@ -34,9 +34,9 @@ const (
 	tick          = 333
 	electionTicks = 2
 
-	// starting is how long a start takes. An election takes what etcd draws, at most
+	// Starting is how long a start takes. An election takes what etcd draws, at most
 	// three ticks, so the rest is waited for.
-	starting = 2 * time.Second
+	Starting = 2 * time.Second
 
 	// segment is the size of a file of the log, of which etcd keeps two. Its default,
 	// 64 MB, is memory here.
@@ -132,7 +132,7 @@ func (s *Server) boot() (*etcdserver.EtcdServer, error) {
 	case <-etcd.StopNotify():
 		return nil, fmt.Errorf("virtual: the server stopped before it was ready")
 	}
-	time.Sleep(starting - time.Since(begin))
+	time.Sleep(Starting - time.Since(begin))
 	return etcd, nil
 }
 

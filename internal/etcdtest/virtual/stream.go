@@ -134,7 +134,7 @@ func (s *stream) held() (until time.Time, ok bool) {
 func (n *Network) NewStream(
 	ctx context.Context, _ *grpc.StreamDesc, method string, opts ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
-	if err := n.connect(ctx, opts); err != nil {
+	if err := n.connect(ctx, method, opts); err != nil {
 		return nil, err
 	}
 	s := &stream{n: n, ctx: ctx, method: method, kind: kindOf(method), ended: make(chan struct{})}
@@ -172,7 +172,7 @@ func (s *stream) watch() {
 	select {
 	case <-s.ended:
 	case <-s.ctx.Done():
-	case <-s.n.client.Ctx().Done():
+	case <-s.n.closed:
 	}
 	s.end(s.n.over(s.ctx))
 	s.n.travel(s.link, s.n.after(0))
