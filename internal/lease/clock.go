@@ -68,6 +68,3 @@ func (c *clock) currentDeadline() time.Time {
 	defer c.mu.Unlock()
 	return c.deadline
 }
-
-// untilExpiry returns how long the lease itself lives at least, which is longer than the session.
-func (c *clock) untilExpiry() time.Duration { return time.Until(c.currentDeadline()) + c.margin }
