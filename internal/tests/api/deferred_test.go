@@ -109,12 +109,17 @@ func TestDeferredClose_LeavesACleanupToOutlastAnOutage(t *testing.T) {
 	})
 }
 
-// lateJoin has a call give up on a join that reaches the server two seconds after Close.
-func (h handler) lateJoin(t *testing.T) {
-	t.Helper()
+// delayNextRequest makes a request that is sent now reach the server after three seconds.
+func (h handler) delayNextRequest() {
 	quick := virtual.RoundTrip{Min: 10 * time.Millisecond, Max: 10 * time.Millisecond}
 	h.network.SetRoundTrip(virtual.RoundTrip{Min: 6 * time.Second, Max: 6 * time.Second})
 	time.AfterFunc(time.Millisecond, func() { h.network.SetRoundTrip(quick) })
+}
+
+// lateJoin has a call give up on a join that reaches the server two seconds after Close.
+func (h handler) lateJoin(t *testing.T) {
+	t.Helper()
+	h.delayNextRequest()
 	time.AfterFunc(time.Second, h.cancel)
 	require.ErrorIs(t, h.take(h.ctx), context.Canceled)
 	require.Equal(t, context.Canceled, within(t, 100*time.Millisecond, h.close))
@@ -143,6 +148,38 @@ func TestDeferredClose_FindsTheSecondOfTwoLateJoins(t *testing.T) {
 		require.ErrorIs(t, h.take(h.ctx), context.Canceled)
 		require.Equal(t, context.Canceled, h.close())
 		time.Sleep(5 * time.Second)
+		require.Empty(t, etcdtest.Keys(t, h.outside, h.name))
+	})
+}
+
+func TestDeferredClose_FindsALateJoinAfterASuccessfulRetry(t *testing.T) {
+	eachHandler(t, func(t *testing.T, h handler) {
+		h.delayNextRequest()
+		brief, cancel := context.WithTimeout(h.ctx, time.Second)
+		defer cancel()
+		require.ErrorIs(t, h.take(brief), context.DeadlineExceeded)
+		require.NoError(t, h.take(h.ctx))
+		time.Sleep(400 * time.Millisecond) // the sweeper finds this ticket
+		require.NoError(t, h.giveBack(h.ctx))
+		h.cancel()
+		require.Equal(t, context.Canceled, h.close())
+		time.Sleep(6 * time.Second)
+		require.Empty(t, etcdtest.Keys(t, h.outside, h.name))
+	})
+}
+
+func TestDeferredClose_FindsALateJoinOfASessionThatHeldTheLock(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, h := b.T(), handler{lockTest: lockTestIn(b, "lock")}
+		require.NoError(t, h.mutex.Lock(t.Context()))
+		h.delayNextRequest()
+		brief, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.ErrorIs(t, h.handle().Lock(brief), context.DeadlineExceeded)
+		require.NoError(t, h.mutex.Unlock(t.Context()))
+		require.Equal(t, context.Canceled, h.session.CloseContext(cancelled()))
+		time.Sleep(6 * time.Second)
 		require.Empty(t, etcdtest.Keys(t, h.outside, h.name))
 	})
 }
