@@ -11,15 +11,22 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 )
 
 // tokenStore is where etcd's client keeps the token that it sends with each request.
-type tokenStore interface{ UpdateAuthToken(token string) }
+type tokenStore interface {
+	UpdateAuthToken(token string)
+	PerRPCCredentials() credentials.PerRPCCredentials
+}
 
 // CanLogIn reports whether the client has a password, and [Client.LogIn] works.
 func (c *Client) CanLogIn() bool {
 	return c.tokens != nil && c.client.Username != "" && c.client.Password != ""
 }
+
+// Token returns the token of a client that [Client.CanLogIn], or "" if it has none at the moment.
+func (c *Client) Token() string { return tokenIn(c.tokens.PerRPCCredentials()) }
 
 // LogIn replaces the client's token, as the client does after a server has rejected it.
 func (c *Client) LogIn(ctx context.Context) error {

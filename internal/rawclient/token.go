@@ -13,7 +13,7 @@ import (
 // tokenCredentials is how etcd's client adds its auth token to each request, after all interceptors.
 type tokenCredentials interface {
 	credentials.PerRPCCredentials
-	tokenStore
+	UpdateAuthToken(token string)
 }
 
 // Token returns the auth token that etcd's client sends on one of gRPC's subchannels, or "".
@@ -34,7 +34,7 @@ func WithoutToken(conn *grpc.ClientConn, send func() error) error {
 	return send()
 }
 
-func tokenIn(c tokenCredentials) string {
+func tokenIn(c credentials.PerRPCCredentials) string {
 	if c == nil {
 		return ""
 	}

@@ -101,16 +101,14 @@ func (c *Client) TimeToLive(ctx context.Context, id v3.LeaseID) (*v3.LeaseTimeTo
 	})
 }
 
-// likeClient is [Read] with our API. Other transient errors than a missing leader are left to the retries of
-// the client's API, unless ours has them already.
+// likeClient is [Read] with our API. The transient errors that Read returns are left to the retries of the
+// client's API, unless ours has them already.
 func likeClient[API, R any](
 	ctx context.Context, c *Client, ours, clients API, oursRetries bool, send func(context.Context, API) (R, error),
 ) (R, error) {
-	if !RequiresLeader(ctx) {
-		resp, err := Read(ctx, c, func(ctx context.Context) (R, error) { return send(ctx, ours) })
-		if err == nil || oursRetries || ctx.Err() != nil || !Transient(err) {
-			return resp, err
-		}
+	resp, err := Read(ctx, c, func(ctx context.Context) (R, error) { return send(ctx, ours) })
+	if err == nil || oursRetries || ctx.Err() != nil || !Transient(err) {
+		return resp, err
 	}
 	return send(ctx, clients)
 }
