@@ -27,9 +27,20 @@ type budget struct {
 	responses int
 	latency   time.Duration // of the last response
 	responded time.Time     // when it came
-	lastSpent time.Time     // when the last extra request was sent, other than a login
-	lastLogin time.Time     // when the last extra login was sent
+
+	lastSpent [purposes]time.Time // when the last extra request was sent
 }
+
+// A Purpose says what a request is for. Each has free requests of its own, see [budget.spend].
+type Purpose int
+
+// The purposes.
+const (
+	forCall  Purpose = iota
+	forLogin         // calls wait for it, so it must not wait for them
+	ForAudit         // is hedged sooner than calls, so it would take all their free requests
+	purposes
+)
 
 // newBudget returns a budget of one token. Clients often start together, and the budgets of all of
 // them would otherwise hit a slow cluster at once.
@@ -44,14 +55,10 @@ func newBudget() *budget {
 // returns false if ctx is done first.
 //
 // An empty budget must not block calls forever. So a request is free if neither the call nor the
-// client's last extra request is more recent than twice the current latency, clamped to the range
-// from least to most. For a login only extra logins count, or the calls that wait for it would take all
-// free requests.
-func (b *budget) spend(ctx context.Context, began time.Time, least, most time.Duration, forLogin bool) bool {
-	last := &b.lastSpent
-	if forLogin {
-		last = &b.lastLogin
-	}
+// client's last extra request for that purpose is more recent than twice the current latency, clamped
+// to the range from least to most.
+func (b *budget) spend(ctx context.Context, began time.Time, least, most time.Duration, purpose Purpose) bool {
+	last := &b.lastSpent[purpose]
 	for ctx.Err() == nil {
 		wait := b.trySpend(began, least, most, last)
 		if wait <= 0 {
@@ -71,7 +78,7 @@ func (b *budget) spend(ctx context.Context, began time.Time, least, most time.Du
 }
 
 // trySpend takes a token or a free request. If there is neither, it returns the positive time until
-// a request will be free. last is lastSpent or lastLogin.
+// a request will be free. last is an element of lastSpent.
 func (b *budget) trySpend(began time.Time, least, most time.Duration, last *time.Time) (wait time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -66,7 +66,7 @@ func TestBudget_LoginIsNotHedgedOnASlowServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		caller := newCaller(3 * time.Second)
 		load(t, caller, 1, 3, respondAfter(2*time.Second))
-		login := &Caller{Client: caller.Client, FailoverTimeout: loginFailoverTimeout, forLogin: true}
+		login := &Caller{Client: caller.Client, FailoverTimeout: loginFailoverTimeout, Purpose: forLogin}
 		require.LessOrEqual(t, load(t, login, 1, 1, respondAfter(2*time.Second)), 1.0)
 	})
 }
