@@ -64,13 +64,6 @@ func (l *Lease) limitWork(revokes bool) (canceled bool) {
 	return canceled
 }
 
-// refuseWork makes [Lease.Go] start nothing any more.
-func (l *Lease) refuseWork() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.background.closed = true
-}
-
 // BeginUse records a user of the lease: the open session, a call of a lock, or background work. While
 // there is one, closing the client ends the session at once.
 //
