@@ -591,12 +591,12 @@ func headerAfterWait(e *env) error {
 	return nil
 }
 
-func lockerTwo(e *env) error {
-	l := e.party(partyOptions{}).session.NewLocker(e.name)
+// takeTurns has two goroutines lock and unlock. If the second gets in early, it returns ifEarly unless that is nil.
+func takeTurns(e *env, l sync.Locker, ifEarly error) error {
 	l.Lock()
 	second := etcdtest.Go(func() error { l.Lock(); return nil })
-	if returned(second, e.early) {
-		return errors.New("let two in")
+	if returned(second, e.early) && ifEarly != nil {
+		return ifEarly
 	}
 	l.Unlock()
 	if err := ends(second, ample, nil); err != nil {
@@ -606,17 +606,16 @@ func lockerTwo(e *env) error {
 	return nil
 }
 
+func lockerTwo(e *env) error {
+	return takeTurns(e, e.party(partyOptions{}).session.NewLocker(e.name), errors.New("let two in"))
+}
+
 func lockerEight(e *env) error {
 	l := e.party(partyOptions{}).session.NewLocker(e.name)
 	// Upstream lets a second caller in, whose Unlock then panics. The loops below would leave that to chance.
-	l.Lock()
-	second := etcdtest.Go(func() error { l.Lock(); return nil })
-	returned(second, e.early) // only gives it time to get in; lockerTwo reports that
-	l.Unlock()
-	if err := ends(second, ample, nil); err != nil {
+	if err := takeTurns(e, l, nil); err != nil {
 		return err
 	}
-	l.Unlock()
 
 	var inside, together atomic.Int32
 	var wg sync.WaitGroup

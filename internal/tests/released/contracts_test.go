@@ -25,6 +25,18 @@ type correction struct {
 	Because string
 }
 
+// The earlier releases expect upstream's Locker to crash, which now and then it does not.
+var upstreamSurvives = correction{Tests: regexp.MustCompile("/L13/eight/upstream"), Output: `"the process died"; it holds`}
+
+// excuse removes the failures that c names, and returns their number.
+func (c correction) excuse(failures map[string]string) int {
+	before := len(failures)
+	maps.DeleteFunc(failures, func(name, output string) bool {
+		return c.Tests.MatchString(name) && strings.Contains(output, c.Output)
+	})
+	return before - len(failures)
+}
+
 // An adaptation replaces the only occurrence of a text in a file of the contract tests.
 type adaptation struct{ File, Old, New, Because string }
 
@@ -44,18 +56,12 @@ func TestContracts(t *testing.T) {
 				t.Logf("%s is not run: %s", r.Obsolete.Tests, r.Obsolete.Because)
 			}
 			failures := r.runContract(t)
-			// The releases expect upstream's Locker to crash, which now and then it does not.
-			maps.DeleteFunc(failures, func(name, output string) bool {
-				return strings.Contains(name, "/L13/eight/upstream") && strings.Contains(output, `"the process died"; it holds`)
-			})
+			upstreamSurvives.excuse(failures)
 			for _, c := range r.Corrected {
 				require.NotEmpty(t, c.Because, "no reason for %s", c.Tests)
-				before := len(failures)
-				maps.DeleteFunc(failures, func(name, output string) bool {
-					return c.Tests.MatchString(name) && strings.Contains(output, c.Output)
-				})
-				assert.Less(t, len(failures), before, "%s no longer fails with %q", c.Tests, c.Output)
-				t.Logf("%s fails %d times, as expected: %s", c.Tests, before-len(failures), c.Because)
+				n := c.excuse(failures)
+				assert.Positive(t, n, "%s no longer fails with %q", c.Tests, c.Output)
+				t.Logf("%s fails %d times, as expected: %s", c.Tests, n, c.Because)
 			}
 			for _, name := range slices.Sorted(maps.Keys(failures)) {
 				t.Errorf("%s\n%s", name, failures[name])
