@@ -1,0 +1,83 @@
+package endings
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// A limit is a documented reason for a row to break a rule.
+type limit struct {
+	rule            *rule
+	page, statement string // the statement is quoted from the page, or from a comment in that file
+	applies         func(*process) bool
+}
+
+var accepted = []*limit{
+	{
+		rule: noOverlap, page: "session.go",
+		statement: "Close ends the session, stops its goroutines and revokes its lease, which deletes all its keys.",
+		applies: func(p *process) bool {
+			return p.owner == program && p.before(closeOwner, p.signal()) && p.at(closeOwner) <= p.at(rivalIn)
+		},
+	},
+	{
+		rule: noOverlap, page: "locks.go",
+		statement: "Stop all work on the session before [Locks.Close], which waits only for the locks of Do and Acquire.",
+		applies:   func(p *process) bool { return p.owner == lender && p.at(closeOwner, closeLate) <= p.at(rivalIn) },
+	},
+	{
+		rule: freeAtOnce, page: "docs/sessions.md",
+		statement: "**Only then close the client**, or exit.",
+		applies: func(p *process) bool {
+			orderly := p.at(callReturned) < p.at(closeClient) && (p.owner == runLeader || p.before(closeOwner, closeClient))
+			cutShort := p.at(closeClient) < p.at(callReturned)+moment || p.etcd != present && p.at(closeClient) < outage+soon
+			return !orderly && cutShort
+		},
+	},
+	{
+		rule: freeAtOnce, page: "leader.go",
+		statement: "it waits a second at most for etcd, and then leaves the key to expire.",
+		applies:   func(p *process) bool { return p.owner == runLeader && p.etcd == away },
+	},
+	{
+		rule: freeAtOnce, page: "session.go",
+		statement: "If the context of [WithContext] or its default is done, Close returns its error and revokes nothing. " +
+			"It then waits half a second at most for the keys of releases and canceled calls to be deleted.",
+		applies: func(p *process) bool {
+			return p.owner == program && p.etcd == away && p.before(p.signal(), closeOwner) && p.at(closeClient) < outage
+		},
+	},
+	{
+		rule: freeAtOnce, page: "session.go",
+		statement: "If that takes longer, it continues in the background for up to a TTL, unless others may know the lease " +
+			"from [Session.Lease], [WithLease] or [Session.Orphan].",
+		applies: func(p *process) bool { return p.etcd == away && p.leavesKnownLease() },
+	},
+	{
+		rule: freeAtOnce, page: "session.go",
+		statement: "In that case, a call that was still waiting also leaves its key, for a successor.",
+		applies: func(p *process) bool {
+			return p.position == waiting && p.leavesKnownLease() && p.at(closeOwner, closeLate) <= p.at(callReturned)
+		},
+	},
+}
+
+// leavesKnownLease reports whether the row closes its session without a revocation, although others may know the lease.
+func (r row) leavesKnownLease() bool {
+	revokesNothing := r.has(closeLate) || r.has(closeOwner) && r.before(r.signal(), closeOwner)
+	return r.owner == program && revokesNothing && (r.givenLease || r.has(orphan))
+}
+
+func TestAccepted_AreDocumented(t *testing.T) {
+	for _, l := range accepted {
+		page, err := os.ReadFile("../../../" + l.page)
+		require.NoError(t, err)
+		require.NotEmpty(t, l.statement)
+		text := strings.Join(strings.Fields(strings.ReplaceAll(string(page), "\n//", "\n")), " ")
+		assert.True(t, strings.Contains(text, l.statement), "%s does not say %q", l.page, l.statement)
+	}
+}
