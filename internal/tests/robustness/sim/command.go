@@ -98,6 +98,7 @@ func Command(args []string, out, errs io.Writer) int {
 		fmt.Fprintln(errs, "virtual: no violation of upstream's package was found, so the checks may be broken")
 		return 1
 	case !c.upstream() && found > 0:
+		total.PrintHistories(out)
 		if !c.failFast {
 			c.repeat(ctx, total, out)
 		}
@@ -208,7 +209,11 @@ func (c command) playOne(seed uint64) *workload.Report {
 		}
 	}
 	r.Runs, r.Kinds["crash"] = 1, 1
-	r.Violations = []workload.Found{{Seed: seed, Property: "crash", Text: fmt.Sprintf("%v: %s", err, complaint(out))}}
+	why := complaint(out)
+	r.Violations = []workload.Found{{
+		Seed: seed, Property: "crash", Text: fmt.Sprintf("%v: %s", err, why),
+		History: fmt.Sprintf("%.6000s\n", out[bytes.Index(out, []byte(why)):]), // the first stacks
+	}}
 	return r
 }
 

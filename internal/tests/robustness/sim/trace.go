@@ -2,10 +2,13 @@ package sim
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+	"example.com/etcd/concurrency/internal/tests/robustness/history"
 	"example.com/etcd/concurrency/internal/tests/robustness/workload"
 )
 
@@ -70,6 +73,22 @@ func (t *trace) delayAt(now time.Duration) time.Duration {
 		return 0
 	}
 	return last.delay
+}
+
+// around describes the messages around a violation, of the clients that it mentions or else of all.
+func (t *trace) around(v workload.Found) string {
+	if len(t.events) >= kept && t.events[0].At > v.At {
+		return "" // they were not kept
+	}
+	clients := history.Clients(v.Text)
+	var lines []history.Line
+	for _, e := range t.events {
+		if clients == nil || slices.Contains(clients, strings.TrimPrefix(e.Client, "client-")) {
+			text := fmt.Sprintf("%s, call %d: %s %s %s", e.Client, e.Call, e.Kind, e.What, e.Detail)
+			lines = append(lines, history.Line{At: e.At, Text: strings.TrimSpace(text)})
+		}
+	}
+	return history.Around("messages", lines, v.At, 40)
 }
 
 // repeats is how often etcd's client repeats a call for a renewal without a pause before this package cancels it. Where a
