@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -49,6 +50,11 @@ func (h childHost) Connect(string, ...grpc.DialOption) (client *clientv3.Client,
 	return client, err
 }
 
+// ConnectBeside implements [workload.Host]. The child has no replicas.
+func (childHost) ConnectBeside(context.Context, string, ...grpc.DialOption) (*clientv3.Client, error) {
+	return nil, errors.ErrUnsupported
+}
+
 func (childHost) Revision() (int64, bool)                         { return 0, false }
 func (childHost) LeaseTTL(clientv3.LeaseID) (time.Duration, bool) { return 0, false }
 func (childHost) Expiry(clientv3.LeaseID) (time.Time, bool)       { return time.Time{}, false }
@@ -66,7 +72,7 @@ func child(spec string, in io.Reader, out io.Writer) error {
 	}
 	p := plan(s.Seed, s.Package, time.Hour)
 	p.FirstClient, p.Workers, p.LongHolds, p.Background = clients, 2, 2, nil
-	p.Kinds = nil
+	p.Kinds, p.Replicas = nil, 0
 	for _, k := range workload.Kinds {
 		if k.Name == "lock/lock" || k.Name == "election/campaign" {
 			p.Kinds = append(p.Kinds, k)

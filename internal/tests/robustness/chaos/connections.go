@@ -13,8 +13,9 @@ import (
 
 // connections are what lies between a client and the cluster: a proxy for each member.
 type connections struct {
-	proxies []*fault.Proxy
-	lose    atomic.Int64 // how many answers are still to be lost
+	failover bool // the client has the options of that package
+	proxies  []*fault.Proxy
+	lose     atomic.Int64 // how many answers are still to be lost
 }
 
 func newConnections(members []string) (*connections, error) {

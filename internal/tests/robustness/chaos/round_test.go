@@ -25,7 +25,7 @@ func TestRound(t *testing.T) {
 	var out strings.Builder
 	err := play(t.Context(), []string{"-duration", "5s", "-seed", "1", "-slack", "20s", "-evidence", t.TempDir()}, &out)
 	require.NoError(t, err, out.String())
-	for _, op := range []string{"Lock", "Campaign", "append", "Enter", "guarded write"} {
+	for _, op := range []string{"Lock", "Campaign", "append", "Enter", "guarded write", "SIGTERM"} {
 		assert.Contains(t, out.String(), "| "+op+" |")
 	}
 }

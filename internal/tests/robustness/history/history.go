@@ -187,7 +187,7 @@ type Call struct {
 	Lease  int64         `json:"lease,omitempty"` // of its session
 	Call   time.Duration `json:"call"`
 	Return time.Duration `json:"return"`
-	Ended  time.Duration `json:"ended,omitempty"` // when its context ended, 0: after the call
+	Ended  time.Duration `json:"ended,omitempty"` // when its context had ended and its work had stopped, 0: after the call
 	Due    time.Duration `json:"due,omitempty"`   // when it had to return even if its context lived, 0: never
 	Error  string        `json:"error,omitempty"`
 	Given  bool          `json:"given,omitempty"` // the error was injected

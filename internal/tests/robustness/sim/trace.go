@@ -101,6 +101,9 @@ func (t *trace) storms(p Plan) (found []workload.Found) {
 	if p.World == "successors" {                  // each node opens sessions for the workers of all
 		sessions *= p.Clients
 	}
+	if p.Replicas > 0 {
+		sessions++
+	}
 	most := 5 * sessions // four, and one at the edge
 	if p.ForeignLease {
 		most *= repeats

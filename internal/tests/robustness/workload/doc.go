@@ -3,7 +3,8 @@
 //
 // A [Run] has a few nodes. A [Node] is a client with workers, which do one piece of work after another, and with background
 // work that lasts as long as the run. The [Plan] determines what they do and how often. When the faults are over, the run
-// checks everything that the package promises for times without faults.
+// checks everything that the package promises for times without faults. Beside some nodes, processes with clients of their
+// own come and go; see process.go.
 //
 // # Properties
 //

@@ -257,8 +257,8 @@ func (w *worker) runLeader(ctx context.Context) {
 	for Pause(ctx, min(w.think(), 5*time.Second)) {
 		value, ttl := w.value(), pick(w.rnd, w.Plan.TTLs)
 		opts := []concurrency.LeaderOption{concurrency.WithTTL(ttl)}
-		if w.Plan.Margins {
-			opts = append(opts, concurrency.WithSafetyMargin(time.Duration(ttl)*time.Second/4))
+		if w.signal != nil || w.Plan.Margins {
+			opts = append(opts, concurrency.WithSafetyMargin(margin(time.Duration(ttl)*time.Second)))
 		}
 		limit := between(w.rnd, 2*time.Second, time.Minute)
 		lost := false // when the function returned last

@@ -35,6 +35,8 @@ const (
 type Host interface {
 	// Connect returns a new client. The run closes it.
 	Connect(name string, opts ...grpc.DialOption) (*clientv3.Client, error)
+	// ConnectBeside returns a new client that has ctx as its Config.Context, and meets the faults of a node.
+	ConnectBeside(ctx context.Context, node string, opts ...grpc.DialOption) (*clientv3.Client, error)
 	// Revision returns the revision of the store, or false if no server answers.
 	Revision() (rev int64, ok bool)
 	// LeaseTTL returns how long a lease has left, in whole seconds, negative if it does not exist. It returns false if
@@ -100,20 +102,14 @@ func New(host Host, p Plan, since time.Time, libs ...library.Library) (*Run, err
 			Run: r, Conditions: newConditions(p.exact()), Name: fmt.Sprintf("client-%d", i), lib: lib,
 			who: history.Who{Client: p.FirstClient + i, Package: lib.Name}, pending: map[*pendingCall]bool{},
 		}
-		var opts []grpc.DialOption
-		if n.here() {
-			opts = append(opts, grpc.WithChainUnaryInterceptor(r.proxy.intercept))
-		}
 		if p.Repeats > 0 {
 			n.Disturb(Span{0, forever}, false)
 		}
-		if n.client, err = host.Connect(n.Name, opts...); err != nil {
+		if n.client, err = host.Connect(n.Name, n.dialOptions()...); err != nil {
 			r.Close()
 			return nil, err
 		}
-		if p.ForeignLease {
-			n.client.Lease = foreignLease{n.client.Lease}
-		}
+		n.replaceLease(n.client)
 		r.Nodes = append(r.Nodes, n)
 	}
 	return r, nil
@@ -206,6 +202,7 @@ type Node struct {
 	lib    library.Library
 	who    history.Who
 	client *clientv3.Client
+	signal context.Context // of a process, see process.go; otherwise nil
 
 	workers, background sync.WaitGroup
 	stop                context.CancelFunc
@@ -221,6 +218,19 @@ type Node struct {
 // calls instead of a stream.
 type foreignLease struct{ clientv3.Lease }
 
+func (n *Node) replaceLease(client *clientv3.Client) {
+	if n.Plan.ForeignLease {
+		client.Lease = foreignLease{client.Lease}
+	}
+}
+
+func (n *Node) dialOptions() []grpc.DialOption {
+	if !n.here() {
+		return nil
+	}
+	return []grpc.DialOption{grpc.WithChainUnaryInterceptor(n.proxy.intercept)}
+}
+
 // start begins the work.
 func (n *Node) start() {
 	ctx, cancel := context.WithCancel(context.Background())
@@ -228,6 +238,10 @@ func (n *Node) start() {
 	for i := range n.Plan.Workers {
 		w := &worker{Node: n, rnd: n.rand("worker", i), index: i, kinds: kindsFor(n.lib, n.Plan.Kinds)}
 		n.workers.Go(func() { w.work(ctx) })
+	}
+	if n.here() && n.who.Client < n.Plan.Replicas {
+		w := &worker{Node: n, rnd: n.rand("processes", 0)}
+		n.workers.Go(func() { w.deploy(ctx) })
 	}
 	for i, b := range n.Plan.Background {
 		w := &worker{Node: n, rnd: n.rand(b.Name, i), index: 100 + i}

@@ -24,9 +24,10 @@ type worker struct {
 	index   int // among the workers of the node
 	session *session
 	service *service
-	habit   *habit      // nil: none
-	number  int         // of values that it has written
-	failed  atomic.Bool // a call of the current piece of work has failed
+	habit   *habit       // nil: none
+	number  int          // of values that it has written
+	failed  atomic.Bool  // a call of the current piece of work has failed
+	stopped atomic.Int64 // when its work had stopped after a signal, see windDown
 }
 
 // work does random work until resting is closed or ctx ends.
@@ -111,7 +112,9 @@ func (w *worker) call(ctx context.Context, c call, f func(context.Context) error
 	err := f(ctx)
 	w.setPending(pending, false)
 	record.Return = w.Now()
-	record.Ended = ended()
+	if record.Ended = ended(); record.Ended > 0 { // a call that runs work has to wait for it
+		record.Ended = max(record.Ended, time.Duration(w.stopped.Load()))
+	}
 	if err != nil {
 		w.failed.Store(true)
 		record.Error, record.Given = err.Error(), injected(err)
