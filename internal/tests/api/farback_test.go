@@ -1,0 +1,110 @@
+package api_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
+)
+
+// crowd adds 40 keys to the queue of "lock", so that the next call waits far back. It returns a function that deletes them.
+func (s *service) crowd() (leave func()) {
+	t := s.T()
+	for n := range 40 {
+		_, err := s.outside.Put(t.Context(), fmt.Sprint("lock/crowd", n), "")
+		require.NoError(t, err)
+	}
+	return func() {
+		_, err := s.outside.Delete(t.Context(), "lock/crowd", clientv3.WithPrefix())
+		require.NoError(t, err)
+	}
+}
+
+// reconnect cuts the connection, and writes meanwhile, so that the watches may have missed something.
+func (s *service) reconnect(p *process) {
+	p.network.Cut()
+	s.bump()
+	s.Sleep(10 * time.Second)
+}
+
+func TestFarBack_ReconnectReadsNoQueue(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p, leave := s.process("process"), s.crowd()
+		call := startBlocked(t, t.Context(), viaSession(lockOf)(t, p, "lock").take)
+		s.Sleep(10 * time.Second)
+		p.sent()
+		s.reconnect(p)
+
+		txns, requests := p.sent()
+		require.NotEmpty(t, txns)
+		require.Len(t, txns, requests)
+		for _, txn := range txns {
+			for _, op := range txn.Success {
+				require.NotEqual(t, "lock/", string(op.GetRequestRange().Key))
+			}
+		}
+		leave()
+		require.NoError(t, promptly(t, call))
+	})
+}
+
+func TestFarBack_ReconnectMissesNoDeletion(t *testing.T) {
+	eachKindAcrossRestores(t, func(t *testing.T, s *service, p *process, open func() holder) {
+		leave := s.crowd()
+		call := startBlocked(t, t.Context(), open().take)
+		s.Sleep(time.Second)
+		p.network.Cut()
+		leave()
+		require.NoError(t, promptly(t, call))
+	})
+}
+
+// After the restore, the deletions have revisions that the waiter has seen before.
+func TestFarBack_RevisionsGoBack(t *testing.T) {
+	eachKindAcrossRestores(t, func(t *testing.T, s *service, p *process, open func() holder) {
+		leave := s.crowd()
+		call := startBlocked(t, t.Context(), open().take)
+		restore := backUp(s.Bubble)
+		s.reconnect(p)
+		restore()
+		s.Sleep(10 * time.Second)
+		leave()
+		require.NoError(t, promptly(t, call))
+	})
+}
+
+// The waiter's key and the one that it watches are unchanged. But nobody else would delete the key that is back.
+func TestFarBack_RestoreBringsALeftoverBack(t *testing.T) {
+	t.Parallel()
+	for name, kind := range map[string]func(*concurrency.Session, string) holder{
+		"Mutex": lockOf, "Reader": readerOf, "Permit": permitOf(3), "MultiMutex": multiMutexOf,
+	} {
+		t.Run(name, func(t *testing.T) {
+			runService(t, func(t *testing.T, s *service) {
+				p := s.process("process")
+				former := viaSession(readerOf)(t, p, "lock")
+				require.NoError(t, former.take(t.Context()))
+				leftover, leave := former.Key(), s.crowd()
+				call := startBlocked(t, t.Context(), viaSession(kind)(t, p, "lock").take)
+				restore := backUp(s.Bubble)
+				require.NoError(t, former.giveBack(t.Context()))
+				s.Sleep(10 * time.Second)
+				restore()
+				s.bump()
+				s.Sleep(15 * time.Second)
+
+				resp, err := s.outside.Get(t.Context(), leftover)
+				require.NoError(t, err)
+				require.Empty(t, resp.Kvs)
+				etcdtest.RequireBlocked(t, call)
+				leave()
+				require.NoError(t, promptly(t, call))
+			})
+		})
+	}
+}
