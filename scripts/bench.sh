@@ -35,6 +35,7 @@ if [ "${BASE:-}" ]; then
 	git archive "$BASE" -- . ":!$module" ':!internal/etcdtest' | tar -xC "$tree"
 	tar -c go.mod go.sum internal/etcdtest $module | tar -xC "$tree"
 	grep -q '^func NewLocks' "$tree"/*.go || rm -f "$tree/$module/locks_test.go"
+	grep -q '^func WithStatus' "$tree"/*.go || rm -f "$tree/$module"/fleet*_test.go
 	build "$tree" base
 fi
 build . results

@@ -112,6 +112,11 @@ func (c cluster) usage(b *testing.B) (u Usage) {
 	return u
 }
 
+func (c cluster) liveMemory(b *testing.B) (size float64) {
+	require.NoError(b, c.host.Call("Host.LiveMemory", struct{}{}, &size))
+	return size
+}
+
 func (c cluster) raftIndex(b *testing.B) (index uint64) {
 	for _, endpoint := range c.admin.Endpoints() {
 		status, err := c.admin.Status(b.Context(), endpoint)

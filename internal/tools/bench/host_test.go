@@ -99,6 +99,13 @@ func (*Host) Usage(_ struct{}, u *Usage) error {
 	return nil
 }
 
+// LiveMemory returns the size of the reachable heap and of all stacks of the child process.
+func (*Host) LiveMemory(_ struct{}, size *float64) error {
+	heap, stacks := liveMemory()
+	*size = heap + stacks
+	return nil
+}
+
 // StartProfile starts a CPU profile.
 func (h *Host) StartProfile(struct{}, *struct{}) error {
 	h.profile.Reset()

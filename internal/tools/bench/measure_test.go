@@ -152,7 +152,9 @@ func (t *tally) report(b *testing.B) {
 }
 
 // profile starts the CPU profiles that -profiles asks for.
-func (c cluster) profile(b *testing.B) (stop func()) {
+func (c cluster) profile(b *testing.B) (stop func()) { return c.profileAs(b, b.Name()) }
+
+func (c cluster) profileAs(b *testing.B, name string) (stop func()) {
 	if *profiles == "" {
 		return func() {}
 	}
@@ -160,7 +162,7 @@ func (c cluster) profile(b *testing.B) (stop func()) {
 	require.NoError(b, self.StartProfile(struct{}{}, nil))
 	require.NoError(b, c.host.Call("Host.StartProfile", struct{}{}, nil))
 	return func() {
-		file := filepath.Join(*profiles, strings.NewReplacer("Benchmark", "", "/", "_", "=", "-").Replace(b.Name()))
+		file := filepath.Join(*profiles, strings.NewReplacer("Benchmark", "", "/", "_", " ", "_", "=", "-").Replace(name))
 		require.NoError(b, self.StopProfile(file+".client.pprof", nil))
 		require.NoError(b, c.host.Call("Host.StopProfile", file+".server.pprof", nil))
 	}
