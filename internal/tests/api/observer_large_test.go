@@ -3,12 +3,16 @@ package api_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
@@ -21,6 +25,7 @@ type audience struct {
 	outside *clientv3.Client
 	network *virtual.Network
 	faults  *fault.Faults
+	sorts   atomic.Int64 // requests that make etcd sort
 
 	mu   sync.Mutex
 	seen []string
@@ -34,8 +39,10 @@ func eachAudience(t *testing.T, test func(a *audience)) {
 			t.Parallel()
 			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 				a := &audience{Bubble: b}
-				var c *clientv3.Client
-				c, a.network, a.faults = interceptedIn(b, "observer")
+				faults, opts := fault.Intercept()
+				defer faults.Clear()
+				c, network := b.Client("observer", append(opts, grpc.WithChainUnaryInterceptor(a.countSorts))...)
+				a.network, a.faults = network, faults
 				a.outside, _ = b.Client("outside")
 				for n := range 20 {
 					if n == before {
@@ -48,10 +55,21 @@ func eachAudience(t *testing.T, test func(a *audience)) {
 				}
 				a.requireSeen("0")
 				a.faults.Reset()
+				a.sorts.Store(0)
 				test(a)
 			})
 		})
 	}
+}
+
+func (a *audience) countSorts(
+	ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+) error {
+	sorts := func(op *pb.RequestOp) bool { return op.GetRequestRange().GetSortTarget() == pb.RangeRequest_CREATE }
+	if txn, ok := req.(*pb.TxnRequest); ok && slices.ContainsFunc(txn.Success, sorts) {
+		a.sorts.Add(1)
+	}
+	return invoke(ctx, method, req, resp, cc, opts...)
 }
 
 func (a *audience) observe(c *clientv3.Client) (stop func()) {
@@ -97,8 +115,8 @@ func TestLargeElection_ChangeOfLeaderReadsOneKey(t *testing.T) {
 		a.put(1, "changed")
 		a.remove(0)
 		a.requireSeen("changed")
-		require.Equal(a.T(), 1, a.faults.Count(fault.Get))
-		require.Zero(a.T(), a.faults.Count(fault.Txn))
+		require.Equal(a.T(), 1, a.faults.KV())
+		require.Zero(a.T(), a.sorts.Load())
 		a.put(1, "proclaimed")
 		a.requireSeen("proclaimed")
 	})
@@ -108,6 +126,7 @@ func TestLargeElection_SuccessorHasLeft(t *testing.T) {
 	eachAudience(t, func(a *audience) {
 		a.remove(1, 0)
 		a.requireSeen("2")
+		require.EqualValues(a.T(), 1, a.sorts.Load())
 		a.remove(3)
 		a.put(3, "at the end")
 		a.remove(2)
@@ -152,7 +171,7 @@ func TestLargeElection_ReconnectReadsNoQueue(t *testing.T) {
 		a.network.Cut()
 		a.put(0, "meanwhile")
 		a.requireSeen("meanwhile")
-		require.Zero(a.T(), a.faults.Count(fault.Txn))
+		require.Zero(a.T(), a.sorts.Load())
 		a.network.Cut()
 		a.remove(0)
 		a.requireSeen("1")
@@ -175,4 +194,22 @@ func TestLargeElection_RestoreBringsALeaderBack(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The successor's key is in the backup too, so reading it doesn't show that the leader is back.
+func TestLargeElection_RestoreDuringAChangeOfLeader(t *testing.T) {
+	eachAudience(t, func(a *audience) {
+		require.NoError(a.T(), a.Server().BackUp())
+		read := a.faults.Hold(fault.Txn, 1)
+		a.remove(0)
+		requireClosed(a.T(), read.Reached(), "the successor is read")
+		a.Server().Stop()
+		_, err := a.Server().Restore(100)
+		require.NoError(a.T(), err)
+		read.Open()
+		a.Sleep(time.Second)
+		a.requireSeen()
+		a.put(0, "back")
+		a.requireSeen("back")
+	})
 }
