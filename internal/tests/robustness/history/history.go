@@ -148,10 +148,12 @@ type Sighting struct {
 	Who
 	Stream int64         `json:"stream,omitempty"` // the call that reported it, 0: a single read
 	Name   string        `json:"name"`
-	Token  int64         `json:"token"` // 0: nobody led
+	Token  int64         `json:"token"`           // 0: nobody led
+	Value  string        `json:"value,omitempty"` // only of a stream
 	From   int64         `json:"from"`
 	To     int64         `json:"to"`
 	At     time.Duration `json:"at"`
+	Pause  time.Duration `json:"pause,omitempty"` // before the reader asked for the next one
 }
 
 // Txn is a transaction, or an attempt that has read and was not committed. A key that does not exist has the value "", so a

@@ -33,9 +33,11 @@ func (p *Plan) backUpAndRestore(rnd *rand.Rand, _ workFunc) {
 	p.Think, p.LongHolds = between(rnd, 300*time.Millisecond, 2*time.Second), 4+rnd.IntN(12)
 	p.Faults = few(rnd, []string{"request-lost", "request-cut", "answer-lost", "answer-cut", "refused-NoLeader"}, 0.2)
 	p.Outages = nil
-	p.Actions = []workload.Action{{Name: "restore a backup", Disturbs: true, Do: restore}}
+	p.Actions = []workload.Action{restoring}
 	p.Inaction = p.ShortestTTL()
 }
+
+var restoring = workload.Action{Name: "restore a backup", Disturbs: true, Do: restore}
 
 // restore makes a backup, restores it a little later, and leaves the clients to deal with it for a while.
 func restore(r *workload.Run, ctx context.Context, rnd *rand.Rand) string {

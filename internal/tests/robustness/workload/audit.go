@@ -27,6 +27,8 @@ type auditor struct {
 	all    map[history.Ticket][]*history.Life // the oldest first; several only after a restore
 	delays map[int64]time.Duration            // by token, how long the request was under way that created its key
 	err    error
+
+	standings *standings // nil without a fleet
 }
 
 func newAuditor(rec *history.Recorder, delay func() time.Duration) *auditor {
@@ -47,6 +49,7 @@ func (r *Run) Audit(events []*mvccpb.Event, err error) {
 	a.err = cmp.Or(a.err, err)
 	for _, ev := range events {
 		a.change(ev)
+		a.standings.change(ev)
 		a.rev = ev.Kv.ModRevision
 	}
 }

@@ -2,6 +2,7 @@ package workload
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"time"
 
@@ -175,57 +176,14 @@ func (n *Node) newLatest(name, how string) *latest {
 }
 
 // observe follows an election by Observe.
-func (w *worker) observe(ctx context.Context) {
-	w.follow(ctx, "Observe", func(ctx context.Context, stream int64, e library.Election, last *latest) error {
-		for resp := range e.Observe(ctx) {
-			kv := resp.Kvs[0]
-			last.set(string(kv.Value))
-			s := history.Sighting{
-				Who: w.who, Stream: stream, Name: last.name, Token: kv.CreateRevision,
-				From: resp.Header.Revision, To: resp.Header.Revision, At: w.Now(),
-			}
-			if !w.here() { // its header is of a later revision than the event
-				s.From = kv.ModRevision
-			}
-			w.rec.Add(history.Record{Sighting: &s})
-		}
-		return nil
-	})
-}
+func (w *worker) observe(ctx context.Context) { w.follow(ctx, "Observe") }
 
-// leaders follows an election by Leaders. A report that nobody leads has no revision, so it is recorded for the span from
-// the last known revision to the present one.
-func (w *worker) leaders(ctx context.Context) {
-	w.follow(ctx, "Leaders", func(ctx context.Context, stream int64, e library.Election, last *latest) error {
-		known := w.audit.seen()
-		for l, err := range e.(library.Following).Leaders(ctx) {
-			if err != nil {
-				return err
-			}
-			last.set(l.Value)
-			s := history.Sighting{
-				Who: w.who, Stream: stream, Name: last.name, Token: l.Rev, From: l.Revision, To: l.Revision, At: w.Now(),
-			}
-			if l == (concurrency.Leader{}) {
-				rev, ok := w.Revision()
-				if !ok && !w.Plan.exact() {
-					continue
-				}
-				s.From, s.To = known, max(rev, w.audit.seen())
-			} else {
-				known = max(known, l.Revision)
-			}
-			w.rec.Add(history.Record{Sighting: &s})
-		}
-		return nil
-	})
-}
+// leaders follows an election by Leaders.
+func (w *worker) leaders(ctx context.Context) { w.follow(ctx, "Leaders") }
 
 // follow observes an election again and again until ctx ends. After the faults, an observer has no time limit. The session
 // is only needed to create the handle, and may end.
-func (w *worker) follow(
-	ctx context.Context, how string, read func(context.Context, int64, library.Election, *latest) error,
-) {
+func (w *worker) follow(ctx context.Context, how string) {
 	last := w.newLatest(w.anyElection(), how)
 	for Pause(ctx, between(w.rnd, 0, time.Second)) {
 		if !w.reopen(ctx) {
@@ -237,19 +195,100 @@ func (w *worker) follow(
 				cancel()
 			}
 		})
-		stream, since := w.streams.Add(1), w.Now()
-		err := read(limited, stream, w.session.NewElection(last.name), last)
-		mayEnd := injected(err) || err == nil && w.Plan.Refusals // Observe does not say why it ends
-		if w.here() && limited.Err() == nil && w.client.Ctx().Err() == nil && !mayEnd {
-			w.violate("observer", "%s of %q ended by itself: %v", how, last.name, err)
-		}
+		w.followOnce(limited, w.session.NewElection(last.name), last)
 		limit.Stop()
 		cancel()
-		w.Run.mu.Lock()
-		w.followed = append(w.followed, followed{w.Node, last.name, how, stream, Span{since, w.Now()}})
-		w.Run.mu.Unlock()
 	}
 	w.closeSession()
+}
+
+// observeBeside observes an election in the background until stop is called.
+func (w *worker) observeBeside(ctx context.Context, name string, e library.Election) (stop func()) {
+	observer := &worker{Node: w.Node, rnd: w.rand(fmt.Sprint("observer at ", w.Now()), w.index)}
+	last := &latest{name: name, how: pick(w.rnd, []string{"Observe", "Leaders"})}
+	ctx, cancel := context.WithCancel(ctx)
+	var observing sync.WaitGroup
+	observing.Go(func() { observer.followOnce(ctx, e, last) })
+	return func() {
+		cancel()
+		observing.Wait()
+	}
+}
+
+// followOnce makes one call of Observe or Leaders, and reads until it ends.
+func (w *worker) followOnce(ctx context.Context, e library.Election, last *latest) {
+	stream, since := w.streams.Add(1), w.Now()
+	var err error
+	if last.how == "Observe" {
+		w.readObserve(ctx, stream, e, last)
+	} else {
+		err = w.readLeaders(ctx, stream, e, last)
+	}
+	mayEnd := injected(err) || err == nil && w.Plan.Refusals // Observe does not say why it ends
+	if w.here() && ctx.Err() == nil && w.client.Ctx().Err() == nil && !mayEnd {
+		w.violate("observer", "%s of %q ended by itself: %v", last.how, last.name, err)
+	}
+	w.Run.mu.Lock()
+	defer w.Run.mu.Unlock()
+	w.followed = append(w.followed, followed{w.Node, last.name, last.how, stream, Span{since, w.Now()}})
+}
+
+func (w *worker) readObserve(ctx context.Context, stream int64, e library.Election, last *latest) {
+	for resp := range e.Observe(ctx) {
+		kv := resp.Kvs[0]
+		last.set(string(kv.Value))
+		s := history.Sighting{
+			Who: w.who, Stream: stream, Name: last.name, Token: kv.CreateRevision, Value: string(kv.Value),
+			From: resp.Header.Revision, To: resp.Header.Revision, At: w.Now(),
+		}
+		if !w.here() { // its header is of a later revision than the event
+			s.From = kv.ModRevision
+		}
+		w.sight(ctx, s)
+	}
+}
+
+// readLeaders uses LeadersOf for half of the streams of a fleet. A report that nobody leads has no revision, so it is
+// recorded for the span from the last known revision to the present one.
+func (w *worker) readLeaders(ctx context.Context, stream int64, e library.Election, last *latest) error {
+	known, leaders := w.audit.seen(), e.(library.Following).Leaders(ctx)
+	if w.Plan.Fleet != nil && stream%2 == 0 {
+		leaders = concurrency.LeadersOf(ctx, w.client, last.name)
+	}
+	for l, err := range leaders {
+		if err != nil {
+			return err
+		}
+		last.set(l.Value)
+		s := history.Sighting{
+			Who: w.who, Stream: stream, Name: last.name, Token: l.Rev, Value: l.Value,
+			From: l.Revision, To: l.Revision, At: w.Now(),
+		}
+		if l == (concurrency.Leader{}) {
+			rev, ok := w.Revision()
+			if !ok && !w.Plan.exact() {
+				continue
+			}
+			s.From, s.To = known, max(rev, w.audit.seen())
+		} else {
+			known = max(known, l.Revision)
+		}
+		w.sight(ctx, s)
+	}
+	return nil
+}
+
+// readsSlowly reports whether the reader of a stream makes pauses, as a third of those of a fleet do.
+func (r *Run) readsSlowly(stream int64) bool { return r.Plan.Fleet != nil && stream%3 == 0 }
+
+// sight records what an observer has reported, and returns when its reader is ready for more.
+func (w *worker) sight(ctx context.Context, s history.Sighting) {
+	if w.readsSlowly(s.Stream) && !closed(w.calm) && w.rnd.IntN(3) == 0 {
+		Pause(ctx, between(w.rnd, 0, 2*w.Plan.ShortestTTL()))
+		s.Pause = w.Now() - s.At
+		w.Record(history.Fault{What: SlowRead, On: w.Name, From: s.At, To: w.Now()})
+	}
+	w.rec.Add(history.Record{Sighting: &s})
 }
 
 // runLeader calls RunLeader again and again. The pauses are short, because somebody has to lead soon after the faults.

@@ -223,18 +223,12 @@ func (q *queueHistory) leaderships() (all []leadership) {
 }
 
 // staleObservers finds observers that did not report a leadership within noticeTime although it lasted. Only Leaders
-// reports vacancies.
+// reports vacancies. For slow readers, see [followed.staleLeaders].
 func (r *Run) staleObservers(h history.History) (found []history.Violation) {
-	reported := map[int64][]history.Sighting{} // by stream, in the order of time
-	for _, record := range h {
-		if s := record.Sighting; s != nil && s.Stream != 0 {
-			reported[s.Stream] = append(reported[s.Stream], *s)
-		}
-	}
-	queues := queueHistories(h)
+	reported, queues := streamsOf(h), queueHistories(h)
 	for _, f := range r.followed {
 		queue := queues[f.name]
-		if queue == nil {
+		if queue == nil || r.readsSlowly(f.stream) {
 			continue
 		}
 		for _, l := range queue.leaderships() {
@@ -255,6 +249,17 @@ func (r *Run) staleObservers(h history.History) (found []history.Violation) {
 		}
 	}
 	return found
+}
+
+// streamsOf returns the sightings by stream, in the order of time.
+func streamsOf(h history.History) map[int64][]history.Sighting {
+	reported := map[int64][]history.Sighting{}
+	for _, record := range h {
+		if s := record.Sighting; s != nil && s.Stream != 0 {
+			reported[s.Stream] = append(reported[s.Stream], *s)
+		}
+	}
+	return reported
 }
 
 // latestBefore returns what was reported last at a moment.

@@ -33,6 +33,7 @@ func (r *Run) Restored(kvs []*mvccpb.KeyValue, rev int64) {
 			a.beginLife(kv, now).Revived = true
 		}
 	}
+	a.standings.restored(kvs, a.rev, rev)
 	a.rev = rev
 }
 

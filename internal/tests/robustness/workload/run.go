@@ -92,6 +92,9 @@ func New(host Host, p Plan, since time.Time, libs ...library.Library) (*Run, err
 	}
 	r.turns = make([]atomic.Int64, len(p.Demands))
 	r.audit = newAuditor(r.rec, host.Delay)
+	if p.Fleet != nil {
+		r.audit.standings = newStandings(r.election(0), r.rec)
+	}
 	r.proxy = &proxy{Run: r, rnd: r.Rand("proxy"), unknown: map[position][]revisions{}}
 	var err error
 	if r.Operator, err = host.Connect("operator"); err != nil {

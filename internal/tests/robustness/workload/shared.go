@@ -98,6 +98,10 @@ func (w *worker) several(ctx context.Context) {
 // takeTurns takes, holds and releases, once or several times, by the methods of the handle or by its Do.
 func (w *worker) takeTurns(ctx context.Context, name string, t turn) {
 	s := w.session
+	if w.habit != nil && w.habit.once {
+		_ = w.holdTurn(ctx, s, name, t, t.lock, t.acquire)
+		return
+	}
 	for range 1 + w.rnd.IntN(3) {
 		var err error
 		switch w.rnd.IntN(3) {
