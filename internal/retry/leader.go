@@ -107,7 +107,7 @@ func likeClient[API, R any](
 	ctx context.Context, c *Client, ours, clients API, oursRetries bool, send func(context.Context, API) (R, error),
 ) (R, error) {
 	resp, err := Read(ctx, c, func(ctx context.Context) (R, error) { return send(ctx, ours) })
-	if err == nil || oursRetries || ctx.Err() != nil || !Transient(err) {
+	if err == nil || oursRetries || ctx.Err() != nil || !c.Retriable(err) {
 		return resp, err
 	}
 	return send(ctx, clients)
