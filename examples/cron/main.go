@@ -53,6 +53,13 @@ func (c cron) lead(ctx context.Context, leader *concurrency.Election) error {
 		if err != nil {
 			return err
 		}
+		if time.Until(due) > 2*c.interval {
+			slog.WarnContext(ctx, "a clock was ahead; delete the key to run the job sooner", "key", lastRunKey, "due", due)
+			if err := service.Sleep(ctx, c.interval); err != nil {
+				return err
+			}
+			continue
+		}
 		if err := service.Sleep(ctx, time.Until(due)); err != nil {
 			return err
 		}
@@ -87,8 +94,8 @@ func lastRun(stm concurrency.STM) time.Time {
 // transact retries a transaction for as long as etcd doesn't respond. apply must be idempotent,
 // because a transaction that fails with ErrCommitUnknown may have committed.
 func (c cron) transact(ctx context.Context, leader *concurrency.Election, apply func(concurrency.STM)) error {
-	for {
-		attempt, cancel := context.WithTimeout(ctx, 2*time.Second) // a frozen member never responds
+	for timeout := 2 * time.Second; ; timeout = min(2*timeout, time.Minute) {
+		attempt, cancel := context.WithTimeout(ctx, timeout) // a frozen member never responds
 		opts := []concurrency.STMOption{concurrency.WithGuard(leader.IsLeader()), concurrency.WithAbortContext(attempt)}
 		_, err := concurrency.NewSTM(leader.Session().Client(), func(stm concurrency.STM) error {
 			apply(stm)

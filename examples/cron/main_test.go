@@ -1,9 +1,11 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"testing"
 	"time"
 
@@ -130,4 +132,44 @@ func TestCron_EndsOnAPermanentError(t *testing.T) {
 		require.ErrorIs(t, err, rpctypes.ErrPermissionDenied)
 		require.Empty(t, etcdtest.Keys(t, client, "leader/"))
 	})
+}
+
+func TestCron_OnADistantServer(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		client, network := etcd.Client()
+		network.SetLatency(1100 * time.Millisecond)
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+		defer cancel()
+		c := cron{time.Minute, nil, func(context.Context, time.Time) error {
+			cancel()
+			return nil
+		}}
+		require.ErrorIs(t, concurrency.RunLeader(ctx, client, "leader", "", c.lead), context.Canceled)
+	})
+}
+
+// A leader whose clock was a year ahead has stored the time of its last run.
+func TestCron_WarnsOfALastRunInTheFuture(t *testing.T) {
+	var logs bytes.Buffer
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(&logs)
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		client, _ := etcd.Client()
+		_, err := client.Put(t.Context(), lastRunKey, time.Now().AddDate(1, 0, 0).Format(time.RFC3339))
+		require.NoError(t, err)
+		ctx, cancel := context.WithTimeout(t.Context(), 6*time.Minute)
+		defer cancel()
+		c := cron{time.Minute, nil, func(context.Context, time.Time) error {
+			cancel()
+			return nil
+		}}
+		leader := etcdtest.Go(func() error { return concurrency.RunLeader(ctx, client, "leader", "", c.lead) })
+		time.Sleep(3 * time.Minute)
+		require.NoError(t, ctx.Err(), "the job has run")
+		_, err = client.Delete(t.Context(), lastRunKey)
+		require.NoError(t, err)
+		<-ctx.Done()
+		require.ErrorIs(t, leader.Wait(t), context.Canceled)
+	})
+	require.Contains(t, logs.String(), "key="+lastRunKey)
 }
