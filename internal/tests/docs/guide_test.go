@@ -11,6 +11,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -55,6 +57,18 @@ func TestGuide(t *testing.T) {
 		leases, err := server.Client(t).Leases(t.Context())
 		require.NoError(t, err)
 		require.Empty(t, leases.Leases)
+	})
+
+	t.Run("its shutdown waits for the slowest request", func(t *testing.T) {
+		seconds := func(before, after string) int {
+			match := regexp.MustCompile(regexp.QuoteMeta(before) + `(\d+)\*time\.Second` + regexp.QuoteMeta(after)).FindStringSubmatch(service)
+			require.NotNil(t, match, before)
+			n, err := strconv.Atoi(match[1])
+			require.NoError(t, err)
+			return n
+		}
+		wait, work := seconds("MaxWait(", ")"), seconds("ctx, cancel := context.WithTimeout(ctx, ", ")")
+		require.Greater(t, seconds("within(", ", server.Shutdown)"), wait+work)
 	})
 
 	t.Run("its test passes, and so does one with faulty writes", func(t *testing.T) {

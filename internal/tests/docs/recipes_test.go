@@ -1,0 +1,28 @@
+package docs
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestElectionRecipes_AreOnThePages(t *testing.T) {
+	for _, r := range []struct{ function, file, page string }{
+		{"elect", "loop_test.go", "migration.md"},
+		{"resignAtEnd", "shutdown_test.go", "sessions.md"},
+		{"checkpoint", "checkpoint_test.go", "elections.md"},
+		{"lead", "elections_test.go", "elections.md"},
+	} {
+		source, err := os.ReadFile(r.file)
+		require.NoError(t, err)
+		page, err := os.ReadFile(filepath.Join(root, "docs", r.page))
+		require.NoError(t, err)
+		code := regexp.MustCompile(`(?ms)^func ` + r.function + `\(.*?^}$`).Find(source)
+		require.NotEmpty(t, code)
+		require.Contains(t, string(page), strings.NewReplacer("\t", "    ", "\n", "\n    ").Replace(string(code)))
+	}
+}
