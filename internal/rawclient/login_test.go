@@ -43,4 +43,9 @@ func TestWithoutLogin(t *testing.T) {
 		c.tokens.UpdateAuthToken("expired.1")
 		require.NoError(t, send(t.Context()), "%s logs in by itself", name)
 	}
+
+	before := c.Token()
+	_, err = client.KeepAliveOnce(t.Context(), 1)
+	require.Equal(t, rpctypes.ErrLeaseNotFound, err)
+	require.NotEqual(t, before, c.Token(), "a new stream no longer logs in, so idle ones need not be kept")
 }

@@ -1,0 +1,23 @@
+package rawclient
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	v3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc/connectivity"
+)
+
+func TestClient_Unseen(t *testing.T) {
+	address := serve(t, nil)
+	plain, err := v3.New(v3.Config{Endpoints: []string{address}, Logger: zap.NewNop()})
+	require.NoError(t, err)
+	defer plain.Close()
+	reaches(t, plain, connectivity.Ready)
+	require.True(t, New(plain).Unseen())
+
+	withOptions := dialer(t, address)
+	reaches(t, withOptions, connectivity.Ready)
+	require.False(t, New(withOptions).Unseen())
+}
