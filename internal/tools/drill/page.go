@@ -26,7 +26,9 @@ func updatePage(path string, o options, rows []row) error {
 		case strings.Contains(former, "<!--"):
 			err = errors.Join(err, fmt.Errorf("%s has no end of its own", strings.TrimSpace(begin)))
 		case len(names) == 0:
-			printReport(&content, o, rows)
+			brief := o
+			brief.loads = o.loads[:1]
+			printReport(&content, brief, rows)
 		default:
 			err = errors.Join(err, printSummary(&content, names, o, rows))
 		}
@@ -38,8 +40,8 @@ func updatePage(path string, o options, rows []row) error {
 	return os.WriteFile(path, []byte(page), 0o600)
 }
 
-// printSummary writes a table for each of the named events, with the failed calls and the leftovers under
-// the first load.
+// printSummary writes a table for each of the named events, with the failed calls and the locks that were
+// lost or left held under the first load.
 func printSummary(out io.Writer, names []string, o options, rows []row) error {
 	for _, name := range names {
 		ofEvent := slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.event.name != name || r.load != o.loads[0] })
@@ -47,13 +49,13 @@ func printSummary(out io.Writer, names []string, o options, rows []row) error {
 			return fmt.Errorf("no results for the event %q", name)
 		}
 		first := ofEvent[0]
-		fmt.Fprintf(out, "| %s | failed calls of %d | locks left held | taken late |\n|---|--:|--:|--:|\n",
+		fmt.Fprintf(out, "| %s | failed calls of %d | locks lost | locks left held |\n|---|--:|--:|--:|\n",
 			first.event.title, len(first.latencies))
 		for _, r := range ofEvent {
-			fmt.Fprintf(out, "| %s | %d | %d | %d |\n", r.subject.title, r.failedAcquisitions+r.failedWork, r.leftHeld, r.takenLate)
+			fmt.Fprintf(out, "| %s | %d | %d | %d |\n", r.subject.title, r.failedAcquisitions+r.failedWork, r.locksLost, r.leftHeld)
 		}
 		fmt.Fprintln(out)
 	}
-	fmt.Fprintf(out, leftoversLegend, grace.Seconds())
+	fmt.Fprintf(out, leftHeldLegend, grace.Seconds())
 	return nil
 }

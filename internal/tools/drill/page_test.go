@@ -38,20 +38,19 @@ func TestUpdatePage(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, foreign+`<!-- drill storm -->
 
-| A storm | failed calls of 3 | locks left held | taken late |
+| A storm | failed calls of 3 | locks lost | locks left held |
 |---|--:|--:|--:|
-| a hut | 2 | 1 | 4 |
+| a hut | 2 | 0 | 1 |
 | a house | 0 | 0 | 0 |
 
 A lock is left held if its key is still in etcd 3 s after the fault has ended and all calls have returned.
-It is taken late instead if a delayed request created that key only after the fault.
 
 <!-- end -->
 `+foreign, page)
 
 	page, err = update("<!-- drill -->\nold\n<!-- end -->\n")
 	require.NoError(t, err)
-	require.Equal(t, 2, strings.Count(page, "| A storm | a hut | 3 |"), "a table for each load")
+	require.Equal(t, 1, strings.Count(page, "| A storm | a hut | 3 |"), "only the first load")
 
 	for broken, want := range map[string]string{
 		"<!-- drill storm flood -->\nold\n<!-- end -->\n": `no results for the event "flood"`,

@@ -23,14 +23,15 @@ a lock and leads an election, with a TTL of %d s. The locks lost are its own and
 The service also reads a key %g times a second, with a timeout of %[2]g s.
 `
 
-const leftoversLegend = `A lock is left held if its key is still in etcd %g s after the fault has ended and all calls have returned.
-It is taken late instead if a delayed request created that key only after the fault.
-`
+const (
+	leftHeldLegend  = "A lock is left held if its key is still in etcd %g s after the fault has ended and all calls have returned.\n"
+	takenLateLegend = "It is taken late instead if a delayed request created that key only after the fault.\n"
+)
 
 // printReport writes a table for each load.
 func printReport(out io.Writer, o options, rows []row) {
 	fmt.Fprintf(out, legend, o.length.Seconds(), timeout.Seconds(), ttl, o.reads)
-	fmt.Fprintf(out, leftoversLegend, grace.Seconds())
+	fmt.Fprintf(out, leftHeldLegend+takenLateLegend, grace.Seconds())
 	for _, l := range o.loads {
 		ofLoad := slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.load != l })
 		if len(ofLoad) == 0 {
