@@ -61,7 +61,7 @@ func TestIdleReplica_SendsWhatThePageSays(t *testing.T) {
 				b.Sleep(time.Minute)
 				requests.Store(0)
 				b.Sleep(20 * time.Minute)
-				require.InDelta(t, replica.perMinute, float64(requests.Load())/20, 0.4)
+				require.InEpsilon(t, replica.perMinute, float64(requests.Load())/20, 0.2) // the intervals have jitter
 				stop()
 				require.ErrorIs(t, running.Wait(t), context.Canceled)
 			})
