@@ -53,7 +53,7 @@
 // # Pages
 //
 // With -page, the results also replace what stands between these comments. Without the names of events,
-// that is the report for the first load. With them, it is a table for each, of the failed calls and the locks
+// that is an overview of the first load. With them, it is a table for each, of the failed calls and the locks
 // lost or left held under that load.
 //
 //	<!-- drill [EVENT...] -->

@@ -26,9 +26,7 @@ func updatePage(path string, o options, rows []row) error {
 		case strings.Contains(former, "<!--"):
 			err = errors.Join(err, fmt.Errorf("%s has no end of its own", strings.TrimSpace(begin)))
 		case len(names) == 0:
-			brief := o
-			brief.loads = o.loads[:1]
-			printReport(&content, brief, rows)
+			printOverview(&content, o, rows)
 		default:
 			err = errors.Join(err, printSummary(&content, names, o, rows))
 		}
@@ -38,6 +36,19 @@ func updatePage(path string, o options, rows []row) error {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 	return os.WriteFile(path, []byte(page), 0o600)
+}
+
+// printOverview writes one table with the main results of the first load, without the harmless events.
+func printOverview(out io.Writer, o options, rows []row) {
+	fmt.Fprintf(out, legend, o.length.Seconds(), timeout.Seconds(), ttl)
+	fmt.Fprintf(out, leftHeldLegend+"\n**%s**\n\n", grace.Seconds(), o.loads[0].title)
+	fmt.Fprintln(out, "| event | service uses | failed calls | p99 | locks lost | locks left held |\n|---|---|--:|--:|--:|--:|")
+	shown := slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.event.harmless || r.load != o.loads[0] })
+	for i, r := range shown {
+		fmt.Fprintf(out, "| %s | %s | %d | %s | %d | %d |\n", eventTitle(shown, i), r.subject.title,
+			r.failedAcquisitions+r.failedWork, formatLatency(r.p99()), r.locksLost, r.leftHeld)
+	}
+	printFooter(out, rows)
 }
 
 // printSummary writes a table for each of the named events, with the failed calls and the locks that were

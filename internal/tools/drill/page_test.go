@@ -50,7 +50,8 @@ A lock is left held if its key is still in etcd 3 s after the fault has ended an
 
 	page, err = update("<!-- drill -->\nold\n<!-- end -->\n")
 	require.NoError(t, err)
-	require.Equal(t, 1, strings.Count(page, "| A storm | a hut | 3 |"), "only the first load")
+	require.Contains(t, page, "| A storm | a hut | 2 |")
+	require.Equal(t, 1, strings.Count(page, "a hut"), "only the first load")
 
 	for broken, want := range map[string]string{
 		"<!-- drill storm flood -->\nold\n<!-- end -->\n": `no results for the event "flood"`,

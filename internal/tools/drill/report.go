@@ -20,17 +20,18 @@ import (
 const legend = `Each event lasts %g s. A call waits up to %g s for a lock, and then has as long for one guarded write, its work.
 p99 is the time within which 99%% of the calls returned, failed ones included. Meanwhile, an idle replica holds
 a lock and leads an election, with a TTL of %d s. The locks lost are its own and those of the calls.
-The service also reads a key %g times a second, with a timeout of %[2]g s.
 `
 
 const (
+	readsLegend     = "The service also reads a key %g times a second, with a timeout of %g s.\n"
 	leftHeldLegend  = "A lock is left held if its key is still in etcd %g s after the fault has ended and all calls have returned.\n"
 	takenLateLegend = "It is taken late instead if a delayed request created that key only after the fault.\n"
 )
 
 // printReport writes a table for each load.
 func printReport(out io.Writer, o options, rows []row) {
-	fmt.Fprintf(out, legend, o.length.Seconds(), timeout.Seconds(), ttl, o.reads)
+	fmt.Fprintf(out, legend, o.length.Seconds(), timeout.Seconds(), ttl)
+	fmt.Fprintf(out, readsLegend, o.reads, timeout.Seconds())
 	fmt.Fprintf(out, leftHeldLegend+takenLateLegend, grace.Seconds())
 	for _, l := range o.loads {
 		ofLoad := slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.load != l })
@@ -41,6 +42,10 @@ func printReport(out io.Writer, o options, rows []row) {
 		printTable(out, ofLoad)
 		printCosts(out, slices.DeleteFunc(ofLoad, func(r row) bool { return !r.event.harmless }))
 	}
+	printFooter(out, rows)
+}
+
+func printFooter(out io.Writer, rows []row) {
 	fmt.Fprintf(out, "\n%s\n", describeOverlaps(rows))
 	fmt.Fprintf(out, "\nMeasured on %s with etcd %s and %s. Servers and services shared one machine: %s.\n",
 		time.Now().Format(time.DateOnly), version.Version, runtime.Version(), machine())

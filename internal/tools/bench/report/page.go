@@ -93,17 +93,16 @@ func rowKeys(ws workloads) (keys []string) {
 	return keys
 }
 
-// cell computes the ratio from the rounded figures, so that readers can check it.
 func cell(w workload, lib, unit, base string) string {
 	values, baseValues := w.sample(lib, unit), w.sample(base, unit)
 	if len(values) == 0 {
 		return "–"
 	}
-	v := round(median(values))
+	v := median(values)
 	if lib == base || len(baseValues) == 0 || median(baseValues) == 0 {
 		return format(v, unit)
 	}
-	return fmt.Sprintf("%s (%s×)", format(v, unit), format(v/round(median(baseValues)), ""))
+	return fmt.Sprintf("%s (%s×)", format(v, unit), format(v/median(baseValues), ""))
 }
 
 // spread returns the largest relative distance of a round from the median. If there are several
@@ -125,9 +124,9 @@ func spread(w workload, libs []string, unit string) (largest float64) {
 	return largest
 }
 
-// round keeps three significant digits.
+// round keeps two significant digits, because a third would be noise.
 func round(v float64) float64 {
-	rounded, _ := strconv.ParseFloat(fmt.Sprintf("%.3g", v), 64) // always a valid number
+	rounded, _ := strconv.ParseFloat(fmt.Sprintf("%.2g", v), 64) // always a valid number
 	return rounded
 }
 
