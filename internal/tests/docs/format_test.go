@@ -62,20 +62,21 @@ func TestFormat(t *testing.T) {
 			key := strings.Replace(string(kv.Key), row.after, "NAME", 1)
 			key = strings.Replace(key, fmt.Sprintf("/%x", s.Lease()), "/LEASE", 1)
 			key = regexp.MustCompile("LEASE/[0-9a-f]+$").ReplaceAllString(key, "LEASE/NUMBER")
-			value, lease := "", "none"
+			value := ""
 			if len(kv.Value) > 0 {
 				value = "`" + strings.Replace(string(kv.Value), first, "REVISION", 1) + "` "
 			}
-			if kv.Lease != 0 {
+			if row.after == "Barrier.Hold" || key == "NAME/ready" {
+				require.Zero(t, kv.Lease)
+			} else {
 				require.EqualValues(t, s.Lease(), kv.Lease)
-				lease = "the session's"
 			}
-			fmt.Fprintf(&table, "| `%s` | `%s` | %s| %s |\n", row.after, key, value, lease)
+			fmt.Fprintf(&table, "| `%s` | `%s` | %s|\n", row.after, key, value)
 		}
 	}
 	page, err := os.ReadFile("../../../docs/formats.md")
 	require.NoError(t, err)
-	_, documented, _ := strings.Cut(string(page), "|---|---|---|---|\n")
+	_, documented, _ := strings.Cut(string(page), "|---|---|---|\n")
 	documented, _, _ = strings.Cut(documented, "\n\n")
 	require.Equal(t, documented+"\n", table.String())
 

@@ -10,11 +10,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestElectionRecipes_AreOnThePages(t *testing.T) {
+func TestRecipes_AreOnThePages(t *testing.T) {
 	for _, r := range []struct{ function, file, page string }{
 		{"elect", "loop_test.go", "migration.md"},
 		{"resignAtEnd", "shutdown_test.go", "sessions.md"},
 		{"checkpoint", "checkpoint_test.go", "elections.md"},
+		{"doWithPermit", "permit_test.go", "locks.md"},
 		{"lead", "elections_test.go", "elections.md"},
 	} {
 		source, err := os.ReadFile(r.file)
