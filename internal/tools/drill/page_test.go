@@ -43,7 +43,7 @@ func TestUpdatePage(t *testing.T) {
 | a hut | 2 | 0 | 1 |
 | a house | 0 | 0 | 0 |
 
-A lock is left held if its key is still in etcd 3 s after the fault has ended and all calls have returned.
+A lock is left held if a key from before the fault's end is still there 3 s after all calls have returned.
 
 <!-- end -->
 `+foreign, page)

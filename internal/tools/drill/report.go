@@ -24,7 +24,7 @@ a lock and leads an election, with a TTL of %d s. The locks lost are its own and
 
 const (
 	readsLegend     = "The service also reads a key %g times a second, with a timeout of %g s.\n"
-	leftHeldLegend  = "A lock is left held if its key is still in etcd %g s after the fault has ended and all calls have returned.\n"
+	leftHeldLegend  = "A lock is left held if a key from before the fault's end is still there %g s after all calls have returned.\n"
 	takenLateLegend = "It is taken late instead if a delayed request created that key only after the fault.\n"
 )
 
