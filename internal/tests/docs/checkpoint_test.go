@@ -134,3 +134,32 @@ func TestCheckpoint_AfterTheSignal(t *testing.T) {
 		require.Equal(t, "last", string(etcdtest.Keys(t, client, "checkpoint")[0].Value))
 	})
 }
+
+// The context of the work also ends with a loss, after which a last checkpoint fails.
+func TestCheckpoint_LastOneAfterALoss(t *testing.T) {
+	for _, returnsItsError := range []bool{true, false} {
+		concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+			client, network := etcd.Client()
+			terms := 0
+			err := concurrency.RunLeader(t.Context(), client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {
+				if terms++; terms > 1 {
+					return nil
+				}
+				network.Stall(outage)
+				<-ctx.Done()
+				last, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
+				defer cancel()
+				if err := checkpoint(last, e, "last"); returnsItsError {
+					return err
+				}
+				return ctx.Err()
+			}, concurrency.WithTTL(30))
+			if returnsItsError {
+				require.ErrorIs(t, err, context.DeadlineExceeded)
+			} else {
+				require.NoError(t, err)
+				require.Equal(t, 2, terms)
+			}
+		})
+	}
+}

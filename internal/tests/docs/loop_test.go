@@ -17,7 +17,7 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
-func elect(ctx context.Context, client *clientv3.Client, work func(context.Context) error) {
+func elect(ctx context.Context, client *clientv3.Client, work func(context.Context, *concurrency.Election) error) {
 	term := func() error {
 		s, err := concurrency.NewSession(client, concurrency.WithTTL(30), concurrency.WithSafetyMargin(5*time.Second))
 		if err != nil {
@@ -31,7 +31,7 @@ func elect(ctx context.Context, client *clientv3.Client, work func(context.Conte
 		leading, stop := context.WithCancel(e.Ctx()) // ends with the leadership
 		defer stop()
 		defer context.AfterFunc(ctx, stop)() // and at shutdown
-		return work(leading)
+		return work(leading, e)
 	}
 	for ctx.Err() == nil {
 		log.Print("not leading: ", term())
@@ -58,7 +58,7 @@ func TestElect_OutlastsAnOutage(t *testing.T) {
 			start := func(client *clientv3.Client) {
 				ctx, shutDown := context.WithCancel(t.Context())
 				replicas.Go(func() {
-					elect(ctx, client, func(ctx context.Context) error {
+					elect(ctx, client, func(ctx context.Context, _ *concurrency.Election) error {
 						assert.EqualValues(t, 1, working.Add(1), "leaders at once")
 						defer working.Add(-1)
 						leaders <- shutDown
