@@ -70,6 +70,9 @@ func (w *write) isInterval() bool { return w.end != "" }
 
 func (w *write) deletes() bool { return w.isInterval() || w.op.IsDelete() }
 
+// predictable reports whether the write alone says what becomes of the key. Options may keep its old value.
+func (w *write) predictable() bool { return w.plain || w.deletes() }
+
 // entry returns the key as the attempt has written it, nil if it was deleted.
 func (w *write) entry() *mvccpb.KeyValue {
 	if w.deletes() {

@@ -1,11 +1,9 @@
 package txn
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
@@ -23,34 +21,30 @@ func (a *Attempt) commit() (*v3.TxnResponse, error) {
 	if a.committedByReads() {
 		return &v3.TxnResponse{Header: watch.HeaderAt(a.header, a.header.GetRevision()), Succeeded: true}, nil
 	}
+
 	c := a.compile()
 	if err := a.checkLimit(c); err != nil {
 		return nil, err
 	}
-	begin := time.Now()
-	latest := a.contender.acquire(a.options.Ctx, a.contended(), a.began)
-	a.report.Paused += time.Since(begin)
-	if a.outdatedBy(latest) { // the commit would conflict, so the next attempt begins without it
-		if a.snapshot = (snapshot{}); a.options.Level.Snapshot {
-			a.snapshot = latest
-		}
-		a.contender.keepTurn()
-		return nil, errConflict
+	if err := a.awaitTurn(); err != nil {
+		return nil, err
 	}
 	if err := a.ended(); err != nil { // otherwise the client's refusal would look like a lost answer
 		return nil, err
 	}
-	begin = time.Now()
+
+	sent := time.Now()
 	resp, err := a.send(c)
-	a.report.Committing = time.Since(begin)
+	a.report.Committing = time.Since(sent)
 	switch {
 	case err != nil:
 		return nil, err
 	case !resp.Succeeded:
-		return nil, a.conflict(resp, c.rereadings)
+		return nil, a.conflict(resp, c.rereadings, sent)
 	}
+
 	if a.contender.queue != nil {
-		a.contender.committed(a.result(resp), a.report.Committing)
+		a.contender.committed(a.result(resp), sent)
 	}
 	return resp, nil
 }
@@ -121,7 +115,7 @@ func (a *Attempt) nothingWritten() bool {
 }
 
 // conflict takes the next attempt's snapshot from the response to a commit that failed.
-func (a *Attempt) conflict(resp *v3.TxnResponse, rereadings []query) error {
+func (a *Attempt) conflict(resp *v3.TxnResponse, rereadings []query, sent time.Time) error {
 	answers := resp.Responses
 	if len(a.options.Guards) > 0 {
 		if !answers[0].GetResponseTxn().Succeeded {
@@ -141,59 +135,6 @@ func (a *Attempt) conflict(resp *v3.TxnResponse, rereadings []query) error {
 			return !slices.ContainsFunc(changed, func(key string) bool { return key == iv.begin || iv.contains(key) })
 		})
 	}
-	a.contender.conflicted(contended, a.snapshot, a.report.Committing)
+	a.contender.conflicted(contended, a.snapshot, sent)
 	return errConflict
-}
-
-// contended returns what the attempt contends for: keys that it reads, checks and writes, and ranges that it
-// reads and writes to.
-func (a *Attempt) contended() (ivs []Interval) {
-	if !a.options.Level.CheckReads {
-		return nil
-	}
-	for _, w := range a.writes {
-		if _, read := a.reads.keys[w.begin]; read && !w.isInterval() {
-			ivs = append(ivs, w.Interval)
-		}
-		for _, s := range a.reads.spans {
-			if s.contains(w.begin) || w.isInterval() && w.contains(s.begin) {
-				ivs = append(ivs, s.Interval)
-			}
-		}
-	}
-	return slices.Compact(ivs)
-}
-
-// outdatedBy reports whether a newer state of the store shows that something has changed since it was read.
-func (a *Attempt) outdatedBy(latest snapshot) bool {
-	return latest.header != nil && !a.reads.empty() && latest.header.Revision > a.header.GetRevision() &&
-		len(differences(&a.reads, &latest.known)) > 0
-}
-
-// result is the state of the keys that the attempt has read or written, after its commit. The header is a copy,
-// because the response belongs to the caller of [Run].
-func (a *Attempt) result(resp *v3.TxnResponse) snapshot {
-	known, rev := newCache(), resp.Header.GetRevision()
-	maps.Insert(known.keys, a.reads.all())
-	for _, w := range a.writes {
-		old, read := known.keys[w.begin]
-		switch {
-		case w.isInterval():
-			for key := range known.keys {
-				if w.contains(key) && a.written[key] == nil {
-					known.keys[key] = nil
-				}
-			}
-		case w.deletes():
-			known.keys[w.begin] = nil
-		case w.plain && (read || a.reads.spanAt(w.begin) != nil):
-			kv := w.entry()
-			old = orZero(old)
-			kv.ModRevision, kv.CreateRevision, kv.Version = rev, cmp.Or(old.CreateRevision, rev), old.Version+1
-			known.keys[w.begin] = kv
-		default: // a key that was not read has an unknown create revision, and options may keep the old value
-			delete(known.keys, w.begin)
-		}
-	}
-	return snapshot{watch.HeaderAt(resp.Header, rev), known}
 }

@@ -79,25 +79,30 @@ type Report struct {
 
 // Run runs apply until an attempt commits, and returns the response to the commit.
 func Run(client *v3.Client, apply func(*Attempt) error, o Options) (*v3.TxnResponse, error) {
-	state := retryState{
-		batch: cmp.Or(o.MaxOps, defaultBatch), page: defaultPage, contender: &contender{Contention: o.Contention},
-	}
-	defer state.contender.release()
+	deadline, _ := o.Ctx.Deadline()
+	contender := &contender{Contention: o.Contention, limited: o.MaxConflicts > 0, deadline: deadline}
+	defer contender.release()
+
+	state := retryState{batch: cmp.Or(o.MaxOps, defaultBatch), page: defaultPage, contender: contender}
 	leasing := isLeasing(client.KV)
 	for {
 		a := &Attempt{options: o, began: time.Now(), leasing: leasing, retryState: state}
 		if err := a.ended(); err != nil {
 			return nil, err
 		}
+
 		err := a.run(apply)
+		if a.declined(err) {
+			contender.decline()
+		}
 		var resp *v3.TxnResponse
 		if err == nil {
 			resp, err = a.commit()
 		}
+
 		switch err = a.finish(err); err {
 		case errConflict:
 		case errRetry:
-			a.contender.release()
 			if err = a.wait(); err != nil {
 				return nil, err
 			}

@@ -1,0 +1,100 @@
+package contention
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// The sizes of the loads, in transactions.
+const (
+	loopSize    = 160
+	burstSize   = 48
+	arrivalSize = 240
+)
+
+// A pace is how a service got through transactions without a deadline.
+type pace struct {
+	perSecond float64
+	requests  float64       // for each transaction
+	slowest   time.Duration // of the transactions
+}
+
+// loop lets each goroutine of the row run one transaction after the other.
+func (s *service) loop() pace { return s.share(loopSize, s.goroutines) }
+
+// burst starts all transactions at once.
+func (s *service) burst() pace { return s.share(burstSize, burstSize) }
+
+// share lets goroutines share n transactions, and waits for all.
+func (s *service) share(n, goroutines int) pace {
+	begin := time.Now()
+	took := make([]time.Duration, n)
+	var started atomic.Int64
+	var running sync.WaitGroup
+	for caller := range goroutines {
+		time.Sleep(time.Microsecond) // in virtual time, this fixes their order
+		running.Go(func() {
+			for {
+				number := int(started.Add(1)) - 1
+				if number >= n {
+					return
+				}
+				called := time.Now()
+				s.transact(context.Background(), caller, number)
+				took[number] = time.Since(called)
+			}
+		})
+	}
+	running.Wait()
+
+	return pace{
+		perSecond: float64(n) / time.Since(begin).Seconds(),
+		requests:  float64(s.requests.Load()) / float64(n),
+		slowest:   slices.Max(took),
+	}
+}
+
+// arrivals are transactions that come at random, whether or not the earlier ones have ended.
+type arrivals struct {
+	burst     int // of them come at once, at the beginning
+	perSecond float64
+	timeout   time.Duration
+}
+
+// An outcome is how a service has served arrivals.
+type outcome struct {
+	missed  float64       // deadlines, of 100
+	settled time.Duration // the median latency of the last third
+}
+
+func (s *service) serve(a arrivals) outcome {
+	rng := s.bubble.Rand("arrivals")
+	took := make([]time.Duration, arrivalSize)
+	var missed atomic.Int64
+	var running sync.WaitGroup
+	for number := range arrivalSize {
+		time.Sleep(time.Microsecond)
+		if number >= a.burst {
+			time.Sleep(seconds(rng.ExpFloat64() / a.perSecond))
+		}
+		running.Go(func() {
+			ctx, cancel := context.WithTimeout(context.Background(), a.timeout)
+			defer cancel()
+			called := time.Now()
+			if !s.transact(ctx, number, number) {
+				missed.Add(1)
+			}
+			took[number] = time.Since(called)
+		})
+	}
+	running.Wait()
+
+	lastThird := took[arrivalSize*2/3:]
+	slices.Sort(lastThird)
+	return outcome{missed: 100 * float64(missed.Load()) / arrivalSize, settled: lastThird[len(lastThird)/2]}
+}
+
+func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }

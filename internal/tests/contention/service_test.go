@@ -1,0 +1,122 @@
+package contention
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"sync/atomic"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+	"example.com/etcd/concurrency/internal/tests/library"
+)
+
+// A service runs the transactions of a row with one library.
+type service struct {
+	row
+	bubble   *virtual.Bubble
+	library  library.Library
+	prefix   string // of its keys
+	conns    []*clientv3.Client
+	requests atomic.Int64
+}
+
+// newService returns a service whose clients and keys have not been used yet.
+func newService(b *virtual.Bubble, r row, lib library.Library, name string) *service {
+	s := &service{row: r, bubble: b, library: lib, prefix: lib.Name + "/" + name + "/"}
+	for i := range r.clients {
+		client, network := b.Client(fmt.Sprint(s.prefix, i), grpc.WithChainUnaryInterceptor(s.intercept))
+		network.SetRoundTrip(virtual.RoundTrip{Min: r.roundTrip * 9 / 10, Max: r.roundTrip * 11 / 10})
+		s.conns = append(s.conns, client)
+	}
+
+	if r.server == saturated {
+		b.Server().SetCapacity(1000)
+	}
+	for b.Server().Backlog() > 0 { // left by the service before
+		time.Sleep(time.Second)
+	}
+	return s
+}
+
+// intercept counts the requests, and delays the commits as a disk does: before they take effect.
+func (s *service) intercept(
+	ctx context.Context, method string, req, resp any, conn *grpc.ClientConn, send grpc.UnaryInvoker, opts ...grpc.CallOption,
+) error {
+	s.requests.Add(1)
+	if txn, ok := req.(*pb.TxnRequest); ok && len(txn.Success) > 0 && txn.Success[0].GetRequestPut() != nil {
+		time.Sleep(s.sync)
+	}
+	return send(ctx, method, req, resp, conn, opts...)
+}
+
+// transact runs the transaction with a number for a caller, and reports whether it has committed before ctx ended.
+func (s *service) transact(ctx context.Context, caller, number int) bool {
+	_, err := s.library.Transact(s.conns[caller%len(s.conns)], func(stm library.STM) error {
+		s.apply(stm, number)
+		return nil
+	}, library.TxnOptions{Level: int(s.level), Ctx: ctx})
+	if ctx.Err() == nil {
+		assert.NoError(s.bubble.T(), err)
+	}
+	return err == nil
+}
+
+func (s *service) apply(stm library.STM, number int) {
+	// A transaction makes the same choices in each attempt, and with both libraries.
+	rng := s.bubble.Rand(strconv.Itoa(number))
+	switch onlyShared := rng.IntN(2) == 0; {
+	case s.callers == mixed && onlyShared:
+		s.updateShared(stm, rng)
+	case s.order == sharedFirst:
+		s.updateShared(stm, rng)
+		s.updateOwn(stm, number)
+	default:
+		s.updateOwn(stm, number)
+		s.updateShared(stm, rng)
+	}
+}
+
+func (s *service) updateShared(stm library.STM, rng *rand.Rand) {
+	twoOf := func(n int) {
+		for _, i := range rng.Perm(n)[:2] {
+			s.increment(stm, fmt.Sprint("account/", i))
+		}
+	}
+
+	switch s.shared {
+	case counter:
+		s.increment(stm, "counter")
+	case allocator:
+		id := s.increment(stm, "counter")
+		s.increment(stm, fmt.Sprint("item/", id))
+	case quota:
+		s.increment(stm, fmt.Sprint("tenant/", rng.IntN(4)))
+		s.increment(stm, "total")
+	case pair:
+		twoOf(2)
+	case smallBank:
+		twoOf(5)
+	case largeBank:
+		twoOf(50)
+	}
+}
+
+func (s *service) updateOwn(stm library.STM, number int) {
+	for i := range s.own {
+		s.increment(stm, fmt.Sprint("own/", number, "/", i))
+	}
+	time.Sleep(s.work)
+}
+
+func (s *service) increment(stm library.STM, key string) int {
+	n, _ := strconv.Atoi(stm.Get(s.prefix + key)) // a missing key counts as 0
+	stm.Put(s.prefix+key, strconv.Itoa(n+1))
+	return n + 1
+}
