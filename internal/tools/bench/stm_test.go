@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -14,9 +15,54 @@ import (
 	"example.com/etcd/concurrency"
 )
 
-func increment(s stm) {
-	n, _ := strconv.Atoi(s.Get("counter")) // a missing key counts as 0
-	s.Put("counter", strconv.Itoa(n+1))
+func increment(s stm) { add(s, "counter") }
+
+// add adds one to a key, and returns the sum.
+func add(s stm, key string) string {
+	n, _ := strconv.Atoi(s.Get(key)) // a missing key counts as 0
+	sum := strconv.Itoa(n + 1)
+	s.Put(key, sum)
+	return sum
+}
+
+// transactions conflict over one key. Each gets a number of its own.
+var transactions = map[string]func(s stm, number int64){
+	"counter": func(s stm, _ int64) { increment(s) },
+	// It takes an ID, and enters it in three indexes.
+	"allocator": func(s stm, user int64) {
+		id := add(s, "last")
+		for _, index := range []string{"login", "address", "card"} {
+			key := fmt.Sprint(index, "/", user)
+			if s.Get(key) == "" {
+				s.Put(key, id)
+			}
+		}
+	},
+	// It counts a request for one of 100 tenants, and for all of them.
+	"quota": func(s stm, request int64) {
+		add(s, fmt.Sprint("used/", request%100))
+		add(s, "total")
+	},
+}
+
+// BenchmarkTransactions lets 32 goroutines of one client run transactions that conflict.
+func BenchmarkTransactions(b *testing.B) {
+	setups := map[string]Setup{single.Name: single, durable.Name: durable}
+	each(b, "cluster", []string{single.Name, durable.Name}, func(b *testing.B, setup string) {
+		c := startCluster(b, setups[setup])
+		each(b, "rtt", nearAndFar, func(b *testing.B, rtt time.Duration) {
+			each(b, "work", []string{"counter", "allocator", "quota"}, func(b *testing.B, work string) {
+				compare(b, libraries, func(b *testing.B, lib library) {
+					client := c.withRTT(rtt).client(b)
+					var numbers atomic.Int64
+					c.throughput(b, scaled(32), func(int) error {
+						number := numbers.Add(1)
+						return lib.transact(client, func(s stm) { transactions[work](s, number) })
+					})
+				})
+			})
+		})
+	})
 }
 
 // BenchmarkConflict lets 16 goroutines increment one key. The p99 shows whether any of them starves.
