@@ -7,8 +7,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/mvccpb"
-	v3 "go.etcd.io/etcd/client/v3"
 )
 
 // Attempt is one run of the function and the commit that follows. It works on three sets of keys:
@@ -26,11 +24,10 @@ type Attempt struct {
 	retryState
 
 	reads   cache
-	ahead   cache             // read ahead of RangeN; like known, but not shared with other transactions
-	queries map[string]query  // the intervals that the function has asked for, by their begin
-	writes  []*write          // in the order in which their keys were first written
-	written map[string]*write // the writes of single keys
-	deleted []*write          // the deletions of intervals
+	ahead   cache            // read ahead of RangeN; like known, but not shared with other transactions
+	queries map[string]query // the intervals that the function has asked for, by their begin
+	writes  writeSet
+	view    view
 
 	report   Report
 	err      error       // the first failure; nothing is read or committed after it
@@ -58,29 +55,6 @@ type snapshot struct {
 	known  cache
 }
 
-// write is a Put or Del of one key, or the deletion of an interval.
-type write struct {
-	Interval
-	value string
-	op    v3.Op // of one key
-	plain bool  // a Put without options
-}
-
-func (w *write) isInterval() bool { return w.end != "" }
-
-func (w *write) deletes() bool { return w.isInterval() || w.op.IsDelete() }
-
-// predictable reports whether the write alone says what becomes of the key. Options may keep its old value.
-func (w *write) predictable() bool { return w.plain || w.deletes() }
-
-// entry returns the key as the attempt has written it, nil if it was deleted.
-func (w *write) entry() *mvccpb.KeyValue {
-	if w.deletes() {
-		return nil
-	}
-	return &mvccpb.KeyValue{Key: []byte(w.begin), Value: []byte(w.value)}
-}
-
 // errConflict ends an attempt that has to be repeated on newer values.
 var errConflict = errors.New("conflict")
 
@@ -89,7 +63,7 @@ type abort struct{}
 
 // run runs the function. It returns nil if the attempt can be committed.
 func (a *Attempt) run(apply func(*Attempt) error) (err error) {
-	a.reads, a.written = newCache(), map[string]*write{}
+	a.reads = newCache()
 	defer func() {
 		a.finished.Store(true)
 		if a.err == nil {

@@ -20,7 +20,7 @@ import (
 // A key may be both in keys and in a span. The two may differ at isolation levels without a snapshot.
 type cache struct {
 	keys  map[string]*mvccpb.KeyValue // nil: the key does not exist
-	spans []span                      // sorted and disjoint
+	spans index[*span]                // by their begin; disjoint
 }
 
 // span is all keys of an interval at one revision.
@@ -33,7 +33,7 @@ type span struct {
 func newCache() cache { return cache{keys: map[string]*mvccpb.KeyValue{}} }
 
 // empty reports whether nothing is known. A span without keys is not nothing.
-func (c *cache) empty() bool { return len(c.keys)+len(c.spans) == 0 }
+func (c *cache) empty() bool { return len(c.keys) == 0 && c.spans.empty() }
 
 // get returns the entry of a key, which is nil if the key does not exist.
 func (c *cache) get(key string) (kv *mvccpb.KeyValue, known bool) {
@@ -56,7 +56,7 @@ func (c *cache) get(key string) (kv *mvccpb.KeyValue, known bool) {
 // from keys comes last.
 func (c *cache) all() iter.Seq2[string, *mvccpb.KeyValue] {
 	return func(yield func(string, *mvccpb.KeyValue) bool) {
-		for _, s := range c.spans {
+		for _, s := range c.spans.all() {
 			for _, kv := range s.kvs {
 				if !yield(string(kv.Key), kv) {
 					return
@@ -73,21 +73,18 @@ func (c *cache) all() iter.Seq2[string, *mvccpb.KeyValue] {
 
 // spanAt returns the span that contains the key, or nil.
 func (c *cache) spanAt(key string) *span {
-	if i := c.nextSpan(key); i < len(c.spans) && c.spans[i].contains(key) {
-		return &c.spans[i]
+	if s, ok := c.spans.atOrBefore(key); ok && s.contains(key) {
+		return s
 	}
 	return nil
 }
 
-// nextSpan returns the index of the first span that ends after the key.
-func (c *cache) nextSpan(key string) int {
-	i, _ := slices.BinarySearchFunc(c.spans, key, func(s span, key string) int {
-		if s.end != unbounded && s.end <= key {
-			return -1
-		}
-		return 1
-	})
-	return i
+// spanEndingAt returns the span that directly precedes the key, or nil.
+func (c *cache) spanEndingAt(key string) *span {
+	if s, ok := c.spans.before(key); ok && s.end == key {
+		return s
+	}
+	return nil
 }
 
 // add adds the response to a query at a revision.
@@ -113,15 +110,14 @@ func (c *cache) add(q query, rev int64, resp *pb.RangeResponse) {
 //	added      [a, b)  [d, f)  [g, h)
 func (c *cache) insert(s span) {
 	for begin := s.begin; ; {
-		i := c.nextSpan(begin)
-		if i < len(c.spans) && c.spans[i].contains(begin) {
-			begin = c.spans[i].end
+		if known := c.spanAt(begin); known != nil {
+			begin = known.end
 		} else {
 			gap := Interval{begin, s.end}
-			if i < len(c.spans) {
-				gap.end = minEnd(gap.end, c.spans[i].begin)
+			if next, ok := c.spans.first(gap); ok {
+				gap.end = next.begin
 			}
-			c.insertAt(i, s.cut(gap))
+			c.fill(s.cut(gap))
 			begin = gap.end
 		}
 		if begin == unbounded || s.end != unbounded && s.end <= begin {
@@ -130,25 +126,23 @@ func (c *cache) insert(s span) {
 	}
 }
 
-// insertAt appends the span to the one before it if they are adjacent and of one revision. So the commit
-// needs one comparison for a long range that was read page by page.
-func (c *cache) insertAt(i int, s span) {
-	if i > 0 && c.spans[i-1].end == s.begin && c.spans[i-1].rev == s.rev {
-		before := &c.spans[i-1]
+// fill adds a span that overlaps no other. It joins the one before it if they are adjacent and of one revision.
+// So the commit needs one comparison for a long range that was read page by page.
+func (c *cache) fill(s span) {
+	if before := c.spanEndingAt(s.begin); before != nil && before.rev == s.rev {
 		before.kvs, before.end = append(before.kvs, s.kvs...), s.end
 		return
 	}
 	s.kvs = slices.Clip(s.kvs) // the answer's own slice must not be appended to
-	c.spans = slices.Insert(c.spans, i, s)
+	c.spans.set(s.begin, &s)
 }
 
 // clone returns a cache that [cache.set] can change.
 func (c *cache) clone() cache {
 	copied := newCache()
 	maps.Copy(copied.keys, c.keys)
-	for _, s := range c.spans {
-		s.kvs = slices.Clone(s.kvs)
-		copied.spans = append(copied.spans, s)
+	for _, s := range c.spans.all() {
+		copied.spans.set(s.begin, &span{s.Interval, s.rev, slices.Clone(s.kvs)})
 	}
 	return copied
 }

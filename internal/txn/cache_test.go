@@ -72,7 +72,8 @@ func letters(name func(int) string, n int) (keys []string) {
 }
 
 func checkSpans(t *testing.T, f *cache) {
-	for i, s := range f.spans {
+	var before *span
+	for _, s := range f.spans.all() {
 		require.True(t, s.end == unbounded || s.begin < s.end)
 		require.True(t, slices.IsSortedFunc(s.kvs, func(x, y *mvccpb.KeyValue) int {
 			return slices.Compare(x.Key, y.Key)
@@ -80,10 +81,10 @@ func checkSpans(t *testing.T, f *cache) {
 		for _, kv := range s.kvs {
 			require.True(t, s.contains(string(kv.Key)))
 		}
-		if i > 0 {
-			before := f.spans[i-1]
+		if before != nil {
 			require.NotEqual(t, unbounded, before.end)
 			require.LessOrEqual(t, before.end, s.begin)
 		}
+		before = s
 	}
 }

@@ -22,6 +22,10 @@ func (a *Attempt) commit() (*v3.TxnResponse, error) {
 		return &v3.TxnResponse{Header: watch.HeaderAt(a.header, a.header.GetRevision()), Succeeded: true}, nil
 	}
 
+	a.writes.prune()
+	if err := a.checkSplits(); err != nil {
+		return nil, err
+	}
 	c := a.compile()
 	if err := a.checkLimit(c); err != nil {
 		return nil, err
@@ -53,7 +57,26 @@ func (a *Attempt) commit() (*v3.TxnResponse, error) {
 // state of the store at some time since Run was called. Guards can only be checked by a request.
 func (a *Attempt) committedByReads() bool {
 	level := a.options.Level
-	return len(a.writes) == 0 && !a.reads.empty() && len(a.options.Guards) == 0 && (level.Snapshot || !level.CheckReads)
+	return a.writes.empty() && !a.reads.empty() && len(a.options.Guards) == 0 && (level.Snapshot || !level.CheckReads)
+}
+
+// maxExtraSplits is 512 times the number of operations that etcd accepts by default.
+const maxExtraSplits = 1 << 16
+
+// checkSplits refuses a commit that would take quadratic time and memory merely to build. A key that is written
+// splits every deletion around it, see [Attempt.operations], and many of those may overlap.
+func (a *Attempt) checkSplits() error {
+	splits := 0
+	for _, w := range a.writes.log {
+		if w.isInterval() {
+			splits += a.writes.keys.count(w.Interval)
+		}
+		if limit := len(a.writes.log) + max(maxExtraSplits, a.options.MaxOps); splits > limit {
+			return fmt.Errorf("concurrency: the writes of a commit split its overlapping deletions over %d times: %w",
+				limit, rpctypes.ErrTooManyOps)
+		}
+	}
+	return nil
 }
 
 // checkLimit compares the transaction with the limit that the caller has set, and counts as the servers do:
@@ -74,7 +97,7 @@ func (a *Attempt) send(c compiled) (*v3.TxnResponse, error) {
 	commit := func(ctx context.Context, kv v3.KV) (*v3.TxnResponse, error) {
 		return kv.Txn(ctx).If(c.cmps...).Then(c.then...).Else(c.els...).Commit()
 	}
-	if len(a.writes) == 0 {
+	if a.writes.empty() {
 		return ask(a, maxFailures, commit)
 	}
 	resp, err := retry.Write(a.options.Ctx, a.options.Conn, func(ctx context.Context) (*v3.TxnResponse, error) {
@@ -99,12 +122,12 @@ func (a *Attempt) send(c compiled) (*v3.TxnResponse, error) {
 // (server/etcdserver/apply/quota.go). Such a commit has changed its keys after the last revision that the
 // attempt knows.
 func (a *Attempt) nothingWritten() bool {
-	put := slices.IndexFunc(a.writes, func(w *write) bool { return !w.deletes() })
+	put := slices.IndexFunc(a.writes.log, func(w *write) bool { return !w.deletes() })
 	if a.header == nil || put < 0 {
 		return false
 	}
 	resp, err := ask(a, maxFailures, func(ctx context.Context, kv v3.KV) (*v3.GetResponse, error) {
-		return kv.Get(ctx, a.writes[put].begin, v3.WithKeysOnly())
+		return kv.Get(ctx, a.writes.log[put].begin, v3.WithKeysOnly())
 	})
 	if err != nil {
 		return false

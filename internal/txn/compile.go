@@ -31,7 +31,7 @@ func (a *Attempt) compile() compiled {
 	if len(guards) > 0 {
 		c.els = []v3.Op{v3.OpTxn(guards, nil, nil)} // distinguishes a false guard from a conflict
 	}
-	for _, w := range a.writes {
+	for _, w := range a.writes.log {
 		c.then = append(c.then, a.operations(w)...)
 	}
 	if a.options.Level.Snapshot {
@@ -53,7 +53,7 @@ func (a *Attempt) compile() compiled {
 func (a *Attempt) checks() (cmps []v3.Cmp) {
 	level := a.options.Level
 	if level.CheckReads {
-		for _, s := range a.reads.spans {
+		for _, s := range a.reads.spans.all() {
 			cmps = append(cmps, unchanged(s.Interval, s.rev))
 		}
 	}
@@ -61,7 +61,7 @@ func (a *Attempt) checks() (cmps []v3.Cmp) {
 	// Without reads there is no revision since which the keys could have changed. The header may be that of
 	// an earlier attempt.
 	if level.CheckWrites && !a.reads.empty() {
-		for _, w := range a.writes {
+		for _, w := range a.writes.log {
 			if w.isInterval() {
 				cmps = append(cmps, unchanged(w.Interval, a.header.Revision))
 			} else if a.reads.spanAt(w.begin) == nil { // otherwise the span is compared
@@ -113,10 +113,7 @@ func (a *Attempt) operations(w *write) (ops []v3.Op) {
 		return []v3.Op{w.op}
 	}
 	begin := w.first()
-	for _, key := range slices.Sorted(maps.Keys(a.written)) {
-		if !w.contains(key) {
-			continue
-		}
+	for key := range a.writes.keys.within(w.Interval) {
 		if begin < key {
 			ops = append(ops, v3.OpDelete(begin, v3.WithRange(key)))
 		}

@@ -174,7 +174,7 @@ func TestGoldenFilesAreUsed(t *testing.T) {
 // newAttempt is an attempt that has read and written.
 func newAttempt(lvl Level, reads map[string]int64, spans []span, apply func(stm *Attempt)) *Attempt {
 	a := &Attempt{
-		options: Options{Level: lvl}, reads: newCache(), written: map[string]*write{},
+		options: Options{Level: lvl}, reads: newCache(),
 		retryState: retryState{page: defaultPage},
 	}
 	for _, s := range spans {
@@ -193,6 +193,7 @@ func newAttempt(lvl Level, reads map[string]int64, spans []span, apply func(stm 
 	if apply != nil {
 		apply(a)
 	}
+	a.writes.prune()
 	return a
 }
 

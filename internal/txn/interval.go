@@ -25,11 +25,21 @@ func NewInterval(method, begin, end string) Interval {
 	return Interval{begin, end}
 }
 
+// from returns the interval of all keys from begin on.
+func from(begin string) Interval { return Interval{begin, unbounded} }
+
 // first is the first key that can lie in the interval: the servers refuse the empty key.
 func (iv Interval) first() string { return cmp.Or(iv.begin, "\x00") }
 
 func (iv Interval) contains(key string) bool {
 	return iv.begin <= key && (iv.end == unbounded || key < iv.end)
+}
+
+// reaches reports whether the interval ends at the key or later.
+func (iv Interval) reaches(key string) bool { return iv.end == unbounded || key <= iv.end }
+
+func (iv Interval) covers(other Interval) bool {
+	return iv.begin <= other.begin && maxEnd(iv.end, other.end) == iv.end
 }
 
 // String is a key, if end is "", or "[begin, end)".
@@ -43,6 +53,13 @@ func (iv Interval) String() string {
 // minEnd returns the smaller of two ends. unbounded is the greatest, although its text is small.
 func minEnd(a, b string) string {
 	if a == unbounded || b != unbounded && b < a {
+		return b
+	}
+	return a
+}
+
+func maxEnd(a, b string) string {
+	if minEnd(a, b) == a {
 		return b
 	}
 	return a

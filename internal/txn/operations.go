@@ -2,9 +2,7 @@ package txn
 
 import (
 	"fmt"
-	"maps"
 	"math"
-	"slices"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	v3 "go.etcd.io/etcd/client/v3"
@@ -17,7 +15,7 @@ func (a *Attempt) Get(keys ...string) string {
 	if len(keys) == 0 {
 		return ""
 	}
-	w := a.writeTo(keys[0])
+	w := a.writes.to(keys[0])
 	var kv *mvccpb.KeyValue
 	if w == nil || len(keys) > 1 { // of several keys, also those that were written are read
 		kv = a.fetch(keys...)
@@ -52,7 +50,7 @@ func (a *Attempt) Entry(key string) *mvccpb.KeyValue {
 
 func (a *Attempt) entry(key string) *mvccpb.KeyValue {
 	a.mustRun()
-	if w := a.writeTo(key); w != nil {
+	if w := a.writes.to(key); w != nil {
 		return w.entry()
 	}
 	return a.fetch(key)
@@ -86,43 +84,13 @@ func (a *Attempt) Del(key string) {
 	a.write(&write{Interval: Interval{begin: key}, op: v3.OpDelete(key)})
 }
 
-// write adds w in the place of an earlier write to the same key, so that responses keep their order.
-func (a *Attempt) write(w *write) {
-	a.mustRun()
-	if earlier := a.written[w.begin]; earlier != nil {
-		*earlier = *w
-		return
-	}
-	a.written[w.begin] = w
-	a.writes = append(a.writes, w)
-}
-
 // DelRange adds the deletion of an interval to the write set. Earlier writes to its keys are dropped.
 func (a *Attempt) DelRange(begin, end string) {
-	iv := NewInterval("DelRange", begin, end)
-	a.mustRun()
-	// An earlier deletion of an interval is dropped only if the new one covers it. Overlapping deletions are
-	// valid in one transaction (checkIntervals in server/etcdserver/api/v3rpc/key.go).
-	covered := func(w *write) bool {
-		return iv.contains(w.begin) && (!w.isInterval() || minEnd(w.end, iv.end) == w.end)
-	}
-	a.writes = slices.DeleteFunc(a.writes, covered)
-	a.deleted = slices.DeleteFunc(a.deleted, covered)
-	maps.DeleteFunc(a.written, func(_ string, w *write) bool { return covered(w) })
-	w := &write{Interval: iv}
-	a.writes, a.deleted = append(a.writes, w), append(a.deleted, w)
+	a.write(&write{Interval: NewInterval("DelRange", begin, end)})
 }
 
-// writeTo returns the write that determines the key, or nil. A write of the key itself is newer than the
-// deletions of intervals around it, because DelRange drops earlier ones.
-func (a *Attempt) writeTo(key string) *write {
-	if w := a.written[key]; w != nil {
-		return w
-	}
-	for _, w := range a.deleted {
-		if w.contains(key) {
-			return w
-		}
-	}
-	return nil
+func (a *Attempt) write(w *write) {
+	a.mustRun()
+	a.writes.add(w)
+	a.view.apply(w)
 }

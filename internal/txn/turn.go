@@ -40,14 +40,14 @@ func (a *Attempt) bid() bid {
 
 // heritage returns the keys that the attempt has read, if all of them will be in its [Attempt.result].
 func (a *Attempt) heritage() string {
-	if !a.options.Level.Snapshot || len(a.reads.spans) > 0 {
+	if !a.options.Level.Snapshot || !a.reads.spans.empty() {
 		return ""
 	}
 	if a.conflicts > 0 && a.report.Reading > 0 { // new values have led it to new keys, and will do so again
 		return ""
 	}
 	for key := range a.reads.keys {
-		if w := a.writeTo(key); w != nil && !w.predictable() {
+		if w := a.writes.to(key); w != nil && !w.predictable() {
 			return ""
 		}
 	}
@@ -61,7 +61,7 @@ func (a *Attempt) coveredBy(latest snapshot) bool {
 			return false
 		}
 	}
-	return len(a.reads.spans) == 0
+	return a.reads.spans.empty()
 }
 
 // contended returns what the attempt contends for: keys that it reads, checks and writes, and ranges that it
@@ -70,14 +70,14 @@ func (a *Attempt) contended() (ivs []Interval) {
 	if !a.options.Level.CheckReads {
 		return nil
 	}
-	for _, w := range a.writes {
+	for _, w := range a.writes.log {
 		if _, read := a.reads.keys[w.begin]; read && !w.isInterval() {
 			ivs = append(ivs, w.Interval)
 		}
-		for _, s := range a.reads.spans {
-			if s.contains(w.begin) || w.isInterval() && w.contains(s.begin) {
-				ivs = append(ivs, s.Interval)
-			}
+		if s := a.reads.spanAt(w.begin); s != nil {
+			ivs = append(ivs, s.Interval)
+		} else if s, ok := a.reads.spans.first(w.Interval); ok {
+			ivs = append(ivs, s.Interval)
 		}
 	}
 	return slices.Compact(ivs)
@@ -94,12 +94,12 @@ func (a *Attempt) outdatedBy(latest snapshot) bool {
 func (a *Attempt) result(resp *v3.TxnResponse) snapshot {
 	known, rev := newCache(), resp.Header.GetRevision()
 	maps.Insert(known.keys, a.reads.all())
-	for _, w := range a.writes {
+	for _, w := range a.writes.log {
 		old, read := known.keys[w.begin]
 		switch {
 		case w.isInterval():
 			for key := range known.keys {
-				if w.contains(key) && a.written[key] == nil {
+				if w.contains(key) && a.writes.keys.get(key) == nil {
 					known.keys[key] = nil
 				}
 			}
@@ -122,5 +122,5 @@ func (a *Attempt) declined(err error) bool {
 	if a.err != nil {
 		return a.err == errRetry // otherwise a read has failed
 	}
-	return err != nil || len(a.writes) == 0
+	return err != nil || a.writes.empty()
 }

@@ -148,7 +148,7 @@ func (a *Attempt) conflictKeys() (keys []string) {
 	case a.err == errConflict: // the revision of a read was not available
 		return nil
 	case a.header == nil:
-		for _, s := range a.reads.spans {
+		for _, s := range a.reads.spans.all() {
 			keys = append(keys, s.String())
 		}
 		keys = append(keys, slices.Collect(maps.Keys(a.reads.keys))...)
@@ -156,7 +156,7 @@ func (a *Attempt) conflictKeys() (keys []string) {
 		keys = differences(&a.reads, &a.known)
 	}
 	if len(keys) == 0 { // it was a key that was only written
-		for _, w := range a.writes {
+		for _, w := range a.writes.log {
 			keys = append(keys, w.begin)
 		}
 	}

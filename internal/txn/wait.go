@@ -56,12 +56,12 @@ func (a *Attempt) wait() (err error) {
 	begin := time.Now()
 	ctx, cancel := a.untilEnded()
 	defer cancel()
-	a.writes = nil // the commit would check some of them, but their changes must not end the wait
+	a.writes = writeSet{} // the commit would check some of them, but their changes must not end the wait
 	w := &waiter{Attempt: a, checks: a.checks()}
 	if a.options.Level.Snapshot { // otherwise the reads are of different revisions
 		w.rev = a.header.Revision
 	}
-	for _, s := range a.reads.spans {
+	for _, s := range a.reads.spans.all() {
 		w.watched = append(w.watched, query{Interval: s.Interval})
 	}
 	w.watched = append(w.watched, a.singleKeys()...)
@@ -100,7 +100,7 @@ func (w *waiter) watch(ctx context.Context) *watch.Watcher {
 
 // facts returns the read set in the form in which the watches verify it.
 func (w *waiter) facts() (facts []watch.Fact) {
-	for _, s := range w.reads.spans {
+	for _, s := range w.reads.spans.all() {
 		facts = append(facts, watch.UnchangedRange(s.first(), s.end, s.kvs))
 	}
 	for key, kv := range w.reads.keys {
@@ -165,8 +165,8 @@ func (w *waiter) apply(resp v3.WatchResponse, last int64) snapshot {
 		return snapshot{}
 	}
 	known := w.reads.clone()
-	for i := range known.spans {
-		known.spans[i].rev = last
+	for _, s := range known.spans.all() {
+		s.rev = last
 	}
 	for _, ev := range resp.Events {
 		switch {

@@ -18,7 +18,7 @@ func stateAt(rev int64, keys ...string) snapshot {
 }
 
 func TestResult(t *testing.T) {
-	a := &Attempt{reads: stateAt(5, "read", "put", "deleted", "renewed").known, written: map[string]*write{}}
+	a := &Attempt{reads: stateAt(5, "read", "put", "deleted", "renewed").known}
 	a.reads.keys["missing"] = nil
 	a.Put("put", "new")
 	a.Del("deleted")
@@ -43,7 +43,7 @@ func TestResult(t *testing.T) {
 }
 
 func TestResultOfRanges(t *testing.T) {
-	a := &Attempt{reads: stateAt(5, "single").known, written: map[string]*write{}}
+	a := &Attempt{reads: stateAt(5, "single").known}
 	seen := stateAt(5, "a", "b", "c").known.keys
 	a.reads.insert(span{Interval{"a", "d"}, 5, []*mvccpb.KeyValue{seen["a"], seen["b"], seen["c"]}})
 	a.Put("a", "new")
@@ -85,7 +85,7 @@ func TestOutdatedBy(t *testing.T) {
 // Transactions contend for keys that they read, check and write.
 func TestContended(t *testing.T) {
 	for _, l := range levels {
-		a := &Attempt{options: Options{Level: l.Level}, reads: stateAt(5, "read", "both").known, written: map[string]*write{}}
+		a := &Attempt{options: Options{Level: l.Level}, reads: stateAt(5, "read", "both").known}
 		a.Put("both", "")
 		a.Put("written", "")
 		want := []Interval{{begin: "both"}}
