@@ -29,9 +29,10 @@ type Attempt struct {
 	writes  writeSet
 	view    view
 
-	report   Report
-	err      error       // the first failure; nothing is read or committed after it
-	finished atomic.Bool // the function has returned
+	report       Report
+	err          error       // the first failure; nothing is read or committed after it
+	revisionLost error       // why etcd could not read at the attempt's revision, which counts as a conflict
+	finished     atomic.Bool // the function has returned
 }
 
 // retryState is what an attempt passes on to the next one.

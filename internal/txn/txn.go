@@ -136,16 +136,29 @@ func (a *Attempt) finish(err error) error {
 		a.options.OnAttempt(a.report)
 	}
 	if last {
-		return fmt.Errorf("%w: %d attempts, the last one over %s", ErrConflict, a.conflicts, abbreviate(a.report.Keys))
+		return a.tooManyConflicts()
 	}
 	return err
+}
+
+// tooManyConflicts returns ErrConflict with the cause of the last one.
+func (a *Attempt) tooManyConflicts() error {
+	switch {
+	case a.revisionLost != nil:
+		return fmt.Errorf("%w: %d attempts, the last one because its revision is gone: %v",
+			ErrConflict, a.conflicts, a.revisionLost)
+	case len(a.report.Keys) > 0:
+		return fmt.Errorf("%w: %d attempts, the last one over %s", ErrConflict, a.conflicts, abbreviate(a.report.Keys))
+	default:
+		return fmt.Errorf("%w: %d attempts", ErrConflict, a.conflicts)
+	}
 }
 
 // conflictKeys returns the keys over which the attempt has conflicted. Without a snapshot these are all that
 // it has read, because the response does not have their values.
 func (a *Attempt) conflictKeys() (keys []string) {
 	switch {
-	case a.err == errConflict: // the revision of a read was not available
+	case a.revisionLost != nil:
 		return nil
 	case a.header == nil:
 		for _, s := range a.reads.spans.all() {
