@@ -66,12 +66,13 @@ const maxExtraSplits = 1 << 16
 // checkSplits refuses a commit that would take quadratic time and memory merely to build. A key that is written
 // splits every deletion around it, see [Attempt.operations], and many of those may overlap.
 func (a *Attempt) checkSplits() error {
+	limit := len(a.writes.log) + max(maxExtraSplits, a.options.MaxOps)
 	splits := 0
 	for _, w := range a.writes.log {
 		if w.isInterval() {
 			splits += a.writes.keys.count(w.Interval)
 		}
-		if limit := len(a.writes.log) + max(maxExtraSplits, a.options.MaxOps); splits > limit {
+		if splits > limit {
 			return fmt.Errorf("concurrency: the writes of a commit split its overlapping deletions over %d times: %w",
 				limit, rpctypes.ErrTooManyOps)
 		}

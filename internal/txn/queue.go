@@ -17,19 +17,20 @@ const (
 // A queue decides who may commit over one key or range. It begins with a conflict, so transactions that don't
 // contend never wait. The caller of its methods holds Contention.mu.
 type queue struct {
-	key       string
-	members   int          // whatever their standing
-	heritages tally        // of their bids
-	arrivals  int          // so far
-	holders   []*contender // of a turn
-	waiters   []*contender // by arrival
-	window    *window
-	withdrawn int // since the last commit that has succeeded; see [contender.withdraw]
+	key        string
+	members    int          // whatever their standing
+	readSets   tally        // of their bids, unshared included
+	arrivals   int          // so far
+	holders    []*contender // of a turn
+	waiters    []*contender // by arrival
+	window     *window
+	extraTurns int // since the last commit that has succeeded; see [contender.withdraw]
 
-	latest  snapshot      // that the last commit has left or found
-	updated time.Time     // when latest was set
-	took    time.Duration // by recent commits, on average
-	streak  int           // commits since the last gap
+	latest     snapshot      // that the last commit has left or found
+	updated    time.Time     // when latest was set
+	took       time.Duration // by recent commits, on average
+	streak     int           // commits since the last gap
+	unanswered int           // commits that have outlasted their turn since the last response
 }
 
 // A tally counts names, and has no entry for those that count zero.
@@ -49,7 +50,7 @@ func (q *queue) admit() {
 		if c == nil || !q.hasRoomFor(c) {
 			return
 		}
-		q.giveTurn(c, q.patience())
+		q.giveTurn(c, running)
 		close(c.called)
 	}
 }
@@ -86,46 +87,54 @@ func (q *queue) tooLate(c *contender) bool { return c.left() <= q.took+q.took/8 
 
 // hasRoomFor reports whether c can have a turn beside the present holders.
 func (q *queue) hasRoomFor(c *contender) bool {
-	if len(q.holders) >= q.window.size+q.withdrawn {
+	if len(q.holders) >= q.turns() {
 		return false
 	}
 	return !slices.ContainsFunc(q.holders, func(holder *contender) bool { return q.excludes(holder, c) })
 }
 
+// turns returns how many contenders may have a turn at once.
+func (q *queue) turns() int {
+	if q.unanswered > 0 {
+		return 1 // if the servers are gone, each commit that is sent ends with ErrCommitUnknown
+	}
+	return q.window.size + q.extraTurns
+}
+
 // excludes reports whether two contenders have to go one after the other.
 func (q *queue) excludes(a, b *contender) bool {
-	// A race would use up the attempts of a transaction that has only a few.
-	if a.limited || b.limited {
+	if a.goesAlone() || b.goesAlone() {
 		return true
 	}
 
 	// If each member can run on the result of the one before, it is ready at once, and the key is never idle.
-	sameKeys := len(q.heritages) == 1 && a.bid.heritage != ""
+	sameKeys := len(q.readSets) == 1 && a.bid.readSet != unshared
 	return sameKeys && q.isQuick(a) && q.isQuick(b)
 }
 
 // isQuick reports whether the time that the contender's function takes is negligible beside a commit.
 func (q *queue) isQuick(c *contender) bool { return c.bid.working <= q.took/10 }
 
-// latestFor returns the state that c should check its attempt against, instead of leaving that to its commit.
-func (q *queue) latestFor(c *contender) snapshot {
-	if q.updated.Before(c.bid.began) { // the attempt's own reads are as new
-		return snapshot{}
+// turnOf returns what c needs to know before it commits.
+func (q *queue) turnOf(c *contender) turn {
+	t := turn{racing: q.members-len(q.waiters) > 1}
+	switch {
+	case q.updated.Before(c.bid.began):
+		// The attempt's own reads are as new as the latest state.
+	case t.racing && !q.isQuick(c):
+		// In a race of slow functions, the one that begins first wins. With the latest state, each newcomer
+		// would begin before those that have lost.
+	default:
+		t.latest = q.latest
 	}
-
-	// In a race of slow functions, the one that begins first wins. With this state, each newcomer would begin
-	// before those that have lost, and they would starve.
-	racing := q.members-len(q.waiters) > 1
-	if racing && !q.isQuick(c) {
-		return snapshot{}
-	}
-	return q.latest
+	return t
 }
 
 // record notes the response to a commit.
 func (q *queue) record(latest snapshot, sent time.Time) {
 	q.latest = latest
 	q.updated = time.Now()
+	q.unanswered = 0
 
 	took := time.Since(sent)
 	q.took = (3*cmp.Or(q.took, took) + took) / 4
@@ -137,7 +146,7 @@ func (q *queue) record(latest snapshot, sent time.Time) {
 // Transactions that run on each other's results commit once in every round trip. A process that is any farther from
 // the servers could never learn the value and commit in between. A short queue can afford more gaps than a long one.
 func (q *queue) countCommit() {
-	q.withdrawn = 0
+	q.extraTurns = 0
 
 	q.streak++
 	if q.streak >= min(2*q.members, maxStreak) {
@@ -146,51 +155,62 @@ func (q *queue) countCommit() {
 	}
 }
 
-// patience is how long others wait for a function or a commit: enough to read once, but not for one that is slow.
-func (q *queue) patience() time.Duration { return min(2*q.took, maxTurn) }
-
-// timeToCommit is how long others wait for the commit of c.
-func (q *queue) timeToCommit(c *contender) time.Duration {
-	if c.limited {
+// patience returns how long the others wait for the function or the commit of c.
+func (q *queue) patience(c *contender) time.Duration {
+	if c.standing == committing && c.goesAlone() {
 		return maxTurn // a short pause of the servers must not start a race
 	}
-	return q.patience()
+
+	// That is enough to read once, but not for a function that is slow, or a member that is frozen.
+	d := 2 * q.took
+	for i := 0; i < q.unanswered && d < maxTurn; i++ {
+		d *= 4
+	}
+	return min(d, maxTurn)
 }
 
-// giveTurn begins or extends the contender's turn, which then lasts for d at most.
-func (q *queue) giveTurn(c *contender, d time.Duration) {
-	q.remove(c)
+// giveTurn gives c a turn for running or for committing.
+func (q *queue) giveTurn(c *contender, step standing) {
+	q.stepAside(c)
 	q.holders = append(q.holders, c)
-	c.standing = hasTurn
+	c.standing = step
 
 	var expiry *time.Timer
-	expiry = time.AfterFunc(d, func() {
+	expiry = time.AfterFunc(q.patience(c), func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.expiry == expiry { // the turn was neither extended nor ended in the meantime
-			q.remove(c)
-			c.standing = overdue
-			q.admit()
+			q.expire(c)
 		}
 	})
 	c.expiry = expiry
 }
 
+// expire ends a turn that has lasted too long.
+func (q *queue) expire(c *contender) {
+	if c.standing == committing {
+		q.unanswered++
+	}
+	q.stepAside(c)
+	c.standing = overdue
+	q.admit()
+}
+
 // enqueue adds c to the waiters. One that has lost a turn keeps its position.
 func (q *queue) enqueue(c *contender) {
-	q.remove(c)
+	q.stepAside(c)
 	q.waiters = slices.Insert(q.waiters, q.position(c), c)
 	c.standing = waiting
 	c.called = make(chan struct{})
 }
 
-// remove ends the contender's turn or wait. It stays a member.
-func (q *queue) remove(c *contender) {
+// stepAside ends the contender's turn or wait. It stays a member.
+func (q *queue) stepAside(c *contender) {
 	switch c.standing {
 	case waiting:
 		i := q.position(c)
 		q.waiters = slices.Delete(q.waiters, i, i+1)
-	case hasTurn:
+	case running, committing:
 		i := slices.Index(q.holders, c)
 		q.holders = slices.Delete(q.holders, i, i+1)
 		c.expiry.Stop()

@@ -16,16 +16,16 @@ import (
 // shown that the commit would conflict, and the next attempt has no use for the response.
 func (a *Attempt) awaitTurn() error {
 	begin := time.Now()
-	latest := a.contender.acquire(a.options.Ctx, a.bid())
+	turn := a.contender.acquire(a.options.Ctx, a.bid())
 	a.report.Paused += time.Since(begin)
 
 	switch {
-	case !a.outdatedBy(latest):
+	case !a.outdatedBy(turn.latest):
 		return nil
 	case !a.options.Level.Snapshot:
 		a.snapshot = snapshot{} // the next attempt has to read the latest revision
-	case a.coveredBy(latest):
-		a.snapshot = latest
+	case a.canRunOn(turn):
+		a.snapshot = turn.latest
 	default:
 		return nil // the commit fetches all values in one request, where the function would need one for each
 	}
@@ -33,35 +33,51 @@ func (a *Attempt) awaitTurn() error {
 	return errConflict
 }
 
+// fewAttempts is how many attempts a transaction keeps for conflicts with other clients.
+const fewAttempts = 32
+
 func (a *Attempt) bid() bid {
-	working := time.Since(a.began) - a.report.Reading
-	return bid{contended: a.contended(), began: a.began, reading: a.report.Reading, working: working, heritage: a.heritage()}
+	limit := a.options.MaxConflicts
+	return bid{
+		contended: a.contended(),
+		began:     a.began,
+		reading:   a.report.Reading,
+		working:   time.Since(a.began) - a.report.Reading,
+		limited:   limit > 0 && limit-a.conflicts <= fewAttempts,
+		readSet:   a.readSet(),
+	}
 }
 
-// heritage returns the keys that the attempt has read, if all of them will be in its [Attempt.result].
-func (a *Attempt) heritage() string {
+// readSet names the keys that the attempt has read, if all of them will be in its [Attempt.result].
+func (a *Attempt) readSet() string {
 	if !a.options.Level.Snapshot || !a.reads.spans.empty() {
-		return ""
+		return unshared
 	}
 	if a.conflicts > 0 && a.report.Reading > 0 { // new values have led it to new keys, and will do so again
-		return ""
+		return unshared
 	}
 	for key := range a.reads.keys {
 		if w := a.writes.to(key); w != nil && !w.predictable() {
-			return ""
+			return unshared
 		}
 	}
 	return strings.Join(slices.Sorted(maps.Keys(a.reads.keys)), "\x00")
 }
 
-// coveredBy reports whether a state of the store has all that the attempt has read.
-func (a *Attempt) coveredBy(latest snapshot) bool {
+// canRunOn reports whether the next attempt is better off with the latest state than with the response to a commit.
+func (a *Attempt) canRunOn(t turn) bool {
+	reads := a.reads.spans.count(from(""))
 	for key := range a.reads.keys {
-		if _, known := latest.known.get(key); !known {
-			return false
+		if _, known := t.latest.known.get(key); !known {
+			reads++
 		}
 	}
-	return a.reads.spans.empty()
+
+	// A read costs less than a commit. But in a race, the state is outdated before the read has returned.
+	if t.racing {
+		return reads == 0
+	}
+	return reads <= 1
 }
 
 // contended returns what the attempt contends for: keys that it reads, checks and writes, and ranges that it

@@ -80,8 +80,8 @@ type Report struct {
 // Run runs apply until an attempt commits, and returns the response to the commit.
 func Run(client *v3.Client, apply func(*Attempt) error, o Options) (*v3.TxnResponse, error) {
 	deadline, _ := o.Ctx.Deadline()
-	contender := &contender{Contention: o.Contention, limited: o.MaxConflicts > 0, deadline: deadline}
-	defer contender.release()
+	contender := &contender{Contention: o.Contention, deadline: deadline}
+	defer contender.leave()
 
 	state := retryState{batch: cmp.Or(o.MaxOps, defaultBatch), page: defaultPage, contender: contender}
 	leasing := isLeasing(client.KV)
@@ -93,7 +93,7 @@ func Run(client *v3.Client, apply func(*Attempt) error, o Options) (*v3.TxnRespo
 
 		err := a.run(apply)
 		if a.declined(err) {
-			contender.decline()
+			contender.withdraw()
 		}
 		var resp *v3.TxnResponse
 		if err == nil {

@@ -16,11 +16,15 @@ const (
 // ever, and shrinks when they begin to wait for each other at the servers.
 //
 // It decides once in a round, which has a commit for each racer, and goes by the fastest of them. A backlog
-// delays them all, whereas jitter or one slow member does not.
+// delays them all, whereas one slow member does not.
 type window struct {
 	size  int
 	base  time.Duration // of a commit that waits for none of ours
 	round round
+
+	// Commits in a backlog take about as long as their neighbors, so the difference between those is noise.
+	last   time.Duration // that the latest commit has taken
+	jitter time.Duration // the average difference
 }
 
 type round struct {
@@ -39,10 +43,12 @@ func (w *window) record(sent time.Time, racers int) {
 
 	took := time.Since(sent)
 	w.base = min(cmp.Or(w.base, took), took)
+	w.jitter += ((took - cmp.Or(w.last, took)).Abs() - w.jitter) / 8
+	w.last = took
 	w.round.fastest = min(cmp.Or(w.round.fastest, took), took)
 	w.round.commits++
 
-	quick := w.round.fastest <= w.base+w.base/4
+	quick := w.round.fastest <= w.base+max(w.base/4, 2*w.jitter)
 	switch {
 	case quick && w.round.commits >= racers:
 		w.grow(racers)

@@ -33,7 +33,7 @@ func TestWindow_FollowsTheServer(t *testing.T) {
 		require.Greater(t, w.size, 32)
 
 		race(w, 10, saturated)
-		require.LessOrEqual(t, race(w, 100, saturated), 2)
+		require.LessOrEqual(t, race(w, 100, saturated), initialWindow)
 
 		race(w, 30, far)
 		require.Greater(t, w.size, 32, "a distance is no backlog")

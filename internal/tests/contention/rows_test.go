@@ -23,6 +23,7 @@ type row struct {
 	goroutines, clients int
 
 	roundTrip time.Duration
+	jitter    int           // by how many percent a round trip may differ from that
 	sync      time.Duration // that a commit takes longer than a read
 	server    server
 }
@@ -65,8 +66,8 @@ const (
 var levelNames = [...]string{"snapshot", "serializable", "repeatable", "committed"}
 
 func (r row) String() string {
-	return fmt.Sprintf("%s-%s,own=%d,work=%v,%s,%s,%don%d,rtt=%v,sync=%v,%s", r.shared, r.order, r.own, r.work,
-		r.callers, levelNames[r.level], r.goroutines, r.clients, r.roundTrip, r.sync, r.server)
+	return fmt.Sprintf("%s-%s,own=%d,work=%v,%s,%s,%don%d,rtt=%v±%d,sync=%v,%s", r.shared, r.order, r.own, r.work,
+		r.callers, levelNames[r.level], r.goroutines, r.clients, r.roundTrip, r.jitter, r.sync, r.server)
 }
 
 // A change makes a row differ from the plain counter.
@@ -80,6 +81,7 @@ func goroutines(n int) change              { return func(r *row) { r.goroutines 
 func clients(n int) change                 { return func(r *row) { r.clients = n } }
 func syncing(d time.Duration) change       { return func(r *row) { r.sync = d } }
 func last(r *row)                          { r.order = sharedLast }
+func uneven(r *row)                        { r.jitter = 50 }
 func half(r *row)                          { r.callers = mixed }
 
 // busy brings the server near enough for 16 goroutines to saturate it.
@@ -89,7 +91,10 @@ func busy(r *row) {
 }
 
 func with(changes ...change) row {
-	r := row{shared: counter, order: sharedFirst, callers: alike, goroutines: 16, clients: 1, roundTrip: 10 * ms, server: idle}
+	r := row{
+		shared: counter, order: sharedFirst, callers: alike, goroutines: 16, clients: 1,
+		roundTrip: 10 * ms, jitter: 10, server: idle,
+	}
 	for _, apply := range changes {
 		apply(&r)
 	}
@@ -112,6 +117,8 @@ var chosen = []row{
 	with(own(1)),
 	with(own(8)),
 	with(own(3), half),
+	with(own(3), uneven),
+	with(uneven),
 	with(own(3), syncing(10*ms)),
 	with(own(3), last, level(concurrency.RepeatableReads)),
 	with(own(3), level(concurrency.ReadCommitted)),
@@ -150,6 +157,7 @@ func allRows(seed uint64) []row {
 			goroutines: oneOf(rng, 4, 8, 16, 32),
 			clients:    oneOf(rng, 1, 1, 2, 4),
 			roundTrip:  oneOf(rng, 2*ms, 10*ms, 80*ms),
+			jitter:     10,
 			sync:       oneOf(rng, 0, 2*ms, 20*ms),
 			server:     oneOf(rng, idle, saturated),
 		})

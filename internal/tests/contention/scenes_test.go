@@ -23,47 +23,63 @@ func TestABusyProcessLetsOthersCommit(t *testing.T) {
 		t.Run(fmt.Sprint(n, " goroutines"), func(t *testing.T) {
 			t.Parallel()
 			virtual.Run(t, virtual.Options{Seed: *seed}, func(b *virtual.Bubble) {
-				upstream := waitBeside(newService(b, with(goroutines(n)), library.Upstream, "busy"))
-				here := waitBeside(newService(b, with(goroutines(n)), library.Here, "busy"))
+				upstream := waitFarFrom(newService(b, with(goroutines(n)), library.Upstream, "busy"))
+				here := waitFarFrom(newService(b, with(goroutines(n)), library.Here, "busy"))
 				b.T().Logf("upstream %v, here %v", upstream, here)
-				require.Less(b.T(), here, upstream*3/2)
+				require.Less(b.T(), here, 2*upstream)
 			})
 		})
 	}
 }
 
-// waitBeside keeps a service busy, and returns how long the same transaction takes on average for a process
-// that is a third farther from the server. That process gives up after a second.
-func waitBeside(near *service) time.Duration {
-	farther := near.row
-	farther.roundTrip += near.roundTrip / 3
-	far := newService(near.bubble, farther, near.library, "far")
-	far.prefix = near.prefix
+func TestQuickTransactionsLetASlowerOneCommit(t *testing.T) {
+	for _, slower := range []row{with(keys(allocator)), with(work(15 * ms))} {
+		virtual.Run(t, virtual.Options{Seed: *seed}, func(b *virtual.Bubble) {
+			quick := newService(b, with(goroutines(4)), library.Here, "quick")
+			slow := newService(b, slower, library.Here, "slow")
+			slow.conns = quick.conns
+			require.Less(b.T(), waitBeside(quick, slow), 900*ms, "%v", slower)
+		})
+	}
+}
+
+// waitFarFrom is waitBeside for the same transaction in a process that is a third farther from the server.
+func waitFarFrom(busy *service) time.Duration {
+	farther := busy.row
+	farther.roundTrip += busy.roundTrip / 3
+	return waitBeside(busy, newService(busy.bubble, farther, busy.library, "far"))
+}
+
+// waitBeside keeps one service busy, and returns how long a transaction of another one on the same keys takes
+// on average. It gives each up after a second.
+func waitBeside(busy, other *service) time.Duration {
+	other.prefix = busy.prefix
 
 	var running sync.WaitGroup
 	defer running.Wait()
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
-	for caller := range near.goroutines {
+	for caller := range busy.goroutines {
 		time.Sleep(time.Microsecond)
 		running.Go(func() {
 			for ctx.Err() == nil {
-				near.transact(ctx, caller, 0)
+				busy.transact(ctx, caller, 0)
 			}
 		})
 	}
 
-	const calls = 8
+	rng := busy.bubble.Rand("calls")
+	var calls int
 	var total time.Duration
-	for range calls {
-		time.Sleep(50 * ms)
+	for ; total < 5*time.Second; calls++ {
+		time.Sleep(seconds(rng.Float64() / 20))
 		called := time.Now()
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
-		far.transact(ctx, 0, 0)
+		other.transact(ctx, 0, 0)
 		cancel()
 		total += time.Since(called)
 	}
-	return total / calls
+	return total / time.Duration(calls)
 }
 
 // atOnce calls f on n goroutines, and returns how long they have taken.

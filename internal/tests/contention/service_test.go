@@ -30,9 +30,10 @@ type service struct {
 // newService returns a service whose clients and keys have not been used yet.
 func newService(b *virtual.Bubble, r row, lib library.Library, name string) *service {
 	s := &service{row: r, bubble: b, library: lib, prefix: lib.Name + "/" + name + "/"}
+	jitter := r.roundTrip * time.Duration(r.jitter) / 100
 	for i := range r.clients {
 		client, network := b.Client(fmt.Sprint(s.prefix, i), grpc.WithChainUnaryInterceptor(s.intercept))
-		network.SetRoundTrip(virtual.RoundTrip{Min: r.roundTrip * 9 / 10, Max: r.roundTrip * 11 / 10})
+		network.SetRoundTrip(virtual.RoundTrip{Min: r.roundTrip - jitter, Max: r.roundTrip + jitter})
 		s.conns = append(s.conns, client)
 	}
 
