@@ -26,11 +26,11 @@ type queue struct {
 	window     *window
 	extraTurns int // since the last commit that has succeeded; see [contender.withdraw]
 
-	latest     snapshot      // that the last commit has left or found
-	updated    time.Time     // when latest was set
-	took       time.Duration // by recent commits, on average
-	streak     int           // commits since the last gap
-	unanswered int           // commits that have outlasted their turn since the last response
+	latest     snapshot  // that the last commit has left or found
+	updated    time.Time // when latest was set
+	latency    latency
+	streak     int // commits since the last gap
+	unanswered int // commits that have outlasted their turn since the last response
 }
 
 // A tally counts names, and has no entry for those that count zero.
@@ -79,11 +79,11 @@ func (q *queue) successor() *contender {
 }
 
 func (q *queue) timeNeeded(c *contender) time.Duration {
-	return c.bid.reading + c.bid.working + 2*q.took
+	return c.bid.reading + c.bid.working + 2*q.latency.usual
 }
 
 // tooLate reports whether the response to a commit might come after the contender's deadline.
-func (q *queue) tooLate(c *contender) bool { return c.left() <= q.took+q.took/8 }
+func (q *queue) tooLate(c *contender) bool { return c.left() <= q.latency.usual+q.latency.usual/8 }
 
 // hasRoomFor reports whether c can have a turn beside the present holders.
 func (q *queue) hasRoomFor(c *contender) bool {
@@ -107,13 +107,18 @@ func (q *queue) excludes(a, b *contender) bool {
 		return true
 	}
 
-	// If each member can run on the result of the one before, it is ready at once, and the key is never idle.
+	// One by one, all would wait for each commit that goes to a slow member.
+	if q.latency.uneven {
+		return false
+	}
+
+	// If each contender can run on the result of the one before, it is ready at once, and the key is never idle.
 	sameKeys := len(q.readSets) == 1 && a.bid.readSet != unshared
 	return sameKeys && q.isQuick(a) && q.isQuick(b)
 }
 
 // isQuick reports whether the time that the contender's function takes is negligible beside a commit.
-func (q *queue) isQuick(c *contender) bool { return c.bid.working <= q.took/10 }
+func (q *queue) isQuick(c *contender) bool { return c.bid.working <= q.latency.usual/10 }
 
 // turnOf returns what c needs to know before it commits.
 func (q *queue) turnOf(c *contender) turn {
@@ -132,12 +137,14 @@ func (q *queue) turnOf(c *contender) turn {
 
 // record notes the response to a commit.
 func (q *queue) record(latest snapshot, sent time.Time) {
-	q.latest = latest
-	q.updated = time.Now()
-	q.unanswered = 0
+	overtaken := sent.Before(q.updated) && latest.header.GetRevision() < q.latest.header.GetRevision()
+	if !overtaken {
+		q.latest = latest
+		q.updated = time.Now()
+	}
 
-	took := time.Since(sent)
-	q.took = (3*cmp.Or(q.took, took) + took) / 4
+	q.unanswered = 0
+	q.latency.add(time.Since(sent))
 	q.window.record(sent, len(q.holders))
 }
 
@@ -162,7 +169,7 @@ func (q *queue) patience(c *contender) time.Duration {
 	}
 
 	// That is enough to read once, but not for a function that is slow, or a member that is frozen.
-	d := 2 * q.took
+	d := 2 * q.latency.usual
 	for i := 0; i < q.unanswered && d < maxTurn; i++ {
 		d *= 4
 	}
@@ -188,7 +195,8 @@ func (q *queue) giveTurn(c *contender, step standing) {
 
 // expire ends a turn that has lasted too long.
 func (q *queue) expire(c *contender) {
-	if c.standing == committing {
+	// On servers that are slow anyway, maxTurn ends a turn before its response is due.
+	if c.standing == committing && 2*q.latency.usual <= maxTurn {
 		q.unanswered++
 	}
 	q.stepAside(c)

@@ -61,6 +61,7 @@ type server string
 const (
 	idle      server = "idle"
 	saturated server = "saturated" // it handles 1,000 requests a second
+	lopsided  server = "lopsided"  // one of three members responds five round trips late
 )
 
 var levelNames = [...]string{"snapshot", "serializable", "repeatable", "committed"}
@@ -82,6 +83,8 @@ func clients(n int) change                 { return func(r *row) { r.clients = n
 func syncing(d time.Duration) change       { return func(r *row) { r.sync = d } }
 func last(r *row)                          { r.order = sharedLast }
 func uneven(r *row)                        { r.jitter = 50 }
+func slowMember(r *row)                    { r.server = lopsided }
+func distant(r *row)                       { r.roundTrip = 600 * ms }
 func half(r *row)                          { r.callers = mixed }
 
 // busy brings the server near enough for 16 goroutines to saturate it.
@@ -119,6 +122,8 @@ var chosen = []row{
 	with(own(3), half),
 	with(own(3), uneven),
 	with(uneven),
+	with(slowMember),
+	with(own(1), distant),
 	with(own(3), syncing(10*ms)),
 	with(own(3), last, level(concurrency.RepeatableReads)),
 	with(own(3), level(concurrency.ReadCommitted)),

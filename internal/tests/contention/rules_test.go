@@ -14,9 +14,9 @@ type tolerance struct {
 }
 
 func toleranceOf(r row) tolerance {
-	// If each request draws its own latency, the more transactions race, the sooner one is lucky. That is
+	// If requests differ in their latency, the more transactions race, the sooner one is lucky. That is
 	// a limit in docs/performance.md.
-	if r.jitter > 10 {
+	if r.jitter > 10 || r.server == lopsided {
 		return tolerance{throughput: 0.75, missed: 10, latency: 3}
 	}
 	return tolerance{throughput: 0.9, missed: 2, latency: 2}

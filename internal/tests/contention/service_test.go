@@ -46,11 +46,14 @@ func newService(b *virtual.Bubble, r row, lib library.Library, name string) *ser
 	return s
 }
 
-// intercept counts the requests, and delays the commits as a disk does: before they take effect.
+// intercept counts and delays the requests. A disk delays a commit before it takes effect.
 func (s *service) intercept(
 	ctx context.Context, method string, req, resp any, conn *grpc.ClientConn, send grpc.UnaryInvoker, opts ...grpc.CallOption,
 ) error {
-	s.requests.Add(1)
+	number := s.requests.Add(1)
+	if s.server == lopsided && number%3 == 0 {
+		defer time.Sleep(5 * s.roundTrip)
+	}
 	if txn, ok := req.(*pb.TxnRequest); ok && len(txn.Success) > 0 && txn.Success[0].GetRequestPut() != nil {
 		time.Sleep(s.sync)
 	}
