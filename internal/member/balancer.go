@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc/balancer"
 	"google.golang.org/grpc/balancer/base"
+	"google.golang.org/grpc/resolver"
 )
 
 const balancerName = "etcd_concurrency_failover"
@@ -24,13 +25,14 @@ func (builder) Build(cc balancer.ClientConn, opts balancer.BuildOptions) balance
 	s := &selector{watches: map[balancer.SubConn]*settled{}, strays: map[*call]struct{}{}, shown: time.Now()}
 	s.probe = s.sendProbe
 	s.readHeader = func(ctx context.Context, conn balancer.SubConn) { _ = s.sendEmptyTxn(ctx, conn) }
-	return &connections{base.NewBalancerBuilder(balancerName, picker{s}, base.Config{}).Build(cc, opts), s}
+	return &connections{Balancer: base.NewBalancerBuilder(balancerName, picker{s}, base.Config{}).Build(cc, opts), selector: s}
 }
 
 // connections is the balancer of one client. It keeps a connection to each endpoint.
 type connections struct {
 	balancer.Balancer
-	selector *selector
+	selector  *selector
+	endpoints map[string]bool // the addresses of the last update
 }
 
 func (c *connections) UpdateClientConnState(s balancer.ClientConnState) error {
@@ -40,10 +42,25 @@ func (c *connections) UpdateClientConnState(s balancer.ClientConnState) error {
 			addresses = append(addresses, e.Addresses...)
 		}
 	}
+	c.noteEndpoints(addresses)
+
 	// A client begins with the member that connects first, which should not be the same for all clients.
 	rand.Shuffle(len(addresses), func(i, j int) { addresses[i], addresses[j] = addresses[j], addresses[i] })
 	s.ResolverState.Addresses = addresses
 	return c.Balancer.UpdateClientConnState(s)
+}
+
+// noteEndpoints lets the [waits] follow if the endpoints have changed, since their reads can't have caused that.
+func (c *connections) noteEndpoints(addresses []resolver.Address) {
+	endpoints := make(map[string]bool)
+	for _, a := range addresses {
+		endpoints[a.Addr] = true
+	}
+
+	if !maps.Equal(endpoints, c.endpoints) { // Sync sets the same ones again and again
+		c.selector.waits.forgetCost()
+	}
+	c.endpoints = endpoints
 }
 
 func (c *connections) Close() {
@@ -68,6 +85,8 @@ func (p picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 	if !timed(info.FullMethodName) {
 		return balancer.PickResult{SubConn: st.conn, Done: func(balancer.DoneInfo) { detach() }}, nil
 	}
+
+	p.selector.waits.requests.Add(1)
 	response := st.expect(!isLengthy(info.Ctx))
 	return balancer.PickResult{SubConn: st.conn, Done: func(done balancer.DoneInfo) {
 		detach()

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"example.com/etcd/concurrency/internal/contexts"
 	"example.com/etcd/concurrency/internal/rawclient"
 )
 
@@ -57,13 +58,25 @@ func (s *selector) route(c *call) (st *stay, detach func() bool) {
 	if c == nil {
 		return s.current.Load(), func() bool { return false }
 	}
+
 	group, token := &s.inFlight.requests, ""
 	if c.isStream {
 		group, token = &s.inFlight.streams, rawclient.Token(s.current.Load().conn)
 	}
+	watchCount := contexts.WatchCount(c.ctx)
+	isWait := c.isStream && watchCount != nil // the login of such a stream has its context too
+	if isWait {
+		group = &s.waits.streams
+	}
+
 	brokenOff := group.join() // first, or a call could go to the old member and miss the move
 	st = s.current.Load()
-	detach = context.AfterFunc(brokenOff, func() { c.cancel(errBrokenOff) })
+	detach = context.AfterFunc(brokenOff, func() {
+		if isWait {
+			s.waits.moved.Add(int64(watchCount()))
+		}
+		c.cancel(errBrokenOff)
+	})
 	c.route.Store(&route{s, st, detach, token})
 	return st, detach
 }

@@ -42,6 +42,7 @@ type selector struct {
 
 	current  atomic.Pointer[stay] // nil before the first connection
 	inFlight inFlight
+	waits    waits
 	running  sync.WaitGroup
 	used     atomic.Bool // there has been a response since the token was shown
 
@@ -77,6 +78,9 @@ func (s *selector) setConnected(conns []balancer.SubConn) {
 	} else if st := s.current.Load(); st == nil || s.index(st.conn) < 0 || wasDisconnected {
 		// Requests in flight have either failed, or may finish because the connection is closed gracefully.
 		s.use(anyOf(members).conn)
+		if s.waits.paidFor() {
+			s.waits.breakOff()
+		}
 	}
 	s.restart()
 }
@@ -180,6 +184,7 @@ func (s *selector) move(ctx context.Context, to member, withRequests bool) bool 
 	}
 	old := s.current.Load()
 	s.use(to.conn)
+	s.waits.breakOff()
 	s.members[s.index(old.conn)].left = time.Now()
 	s.leaveWatches(old)
 	if withRequests {
@@ -189,8 +194,8 @@ func (s *selector) move(ctx context.Context, to member, withRequests bool) bool 
 	return true
 }
 
-// use begins a stay. All streams that are not settled follow, since nothing would notice a fault of the member
-// on which they were left. The caller holds s.mu.
+// use begins a stay. Streams that are not settled follow, since nothing would notice a fault of the member
+// on which they were left. The caller decides about the [waits], and holds s.mu.
 func (s *selector) use(conn balancer.SubConn) {
 	s.current.Store(newStay(conn))
 	s.watches[conn].endChecks()
