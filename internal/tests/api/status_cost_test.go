@@ -1,0 +1,30 @@
+package api_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+)
+
+func TestRunLeader_ObservesOnTheStreamOfItsSession(t *testing.T) {
+	for _, ttl := range []int{10, 30, 60, 120} {
+		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+			t := b.T()
+			client, meter := meteredClient(b, "candidate", "")
+			work := func(context.Context) error {
+				time.Sleep(time.Minute)
+				return nil
+			}
+
+			err := concurrency.RunLeader(t.Context(), client, "election", "", work, concurrency.WithTTL(ttl),
+				concurrency.WithStatus(new(concurrency.LeaderStatus)), concurrency.WithLeaders(func(concurrency.Leader) {}))
+			require.NoError(t, err)
+			require.Equal(t, 2, meter.take().streams, "TTL %d: one stream for renewals, and one for watches", ttl)
+		})
+	}
+}
