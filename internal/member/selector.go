@@ -77,7 +77,7 @@ func (s *selector) setConnected(conns []balancer.SubConn) {
 		s.inFlight.term.Store(0) // the servers may come back from a backup, and count from the beginning
 	} else if st := s.current.Load(); st == nil || s.index(st.conn) < 0 || wasDisconnected {
 		// Requests in flight have either failed, or may finish because the connection is closed gracefully.
-		s.use(anyOf(members).conn)
+		s.use(newStay(anyOf(members).conn))
 		if s.waits.paidFor() {
 			s.waits.breakOff()
 		}
@@ -182,8 +182,14 @@ func (s *selector) move(ctx context.Context, to member, withRequests bool) bool 
 	if ctx.Err() != nil {
 		return false
 	}
+
+	// The reads of many waiters can make each new member the slowest. If the client is going round in circles,
+	// the waits move once more, and then stay behind as the watches of the program do.
+	next := newStay(to.conn)
+	next.settlesWaits = to.avoided() && !s.waits.paidFor()
+
 	old := s.current.Load()
-	s.use(to.conn)
+	s.use(next)
 	s.waits.breakOff()
 	s.members[s.index(old.conn)].left = time.Now()
 	s.leaveWatches(old)
@@ -196,8 +202,8 @@ func (s *selector) move(ctx context.Context, to member, withRequests bool) bool 
 
 // use begins a stay. Streams that are not settled follow, since nothing would notice a fault of the member
 // on which they were left. The caller decides about the [waits], and holds s.mu.
-func (s *selector) use(conn balancer.SubConn) {
-	s.current.Store(newStay(conn))
-	s.watches[conn].endChecks()
+func (s *selector) use(st *stay) {
+	s.current.Store(st)
+	s.watches[st.conn].endChecks()
 	s.inFlight.streams.breakOff()
 }

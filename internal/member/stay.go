@@ -22,7 +22,9 @@ const (
 
 // A stay is the time during which the client uses one member. It collects what speaks against the member.
 type stay struct {
-	conn      balancer.SubConn
+	conn         balancer.SubConn
+	settlesWaits bool // the library's own watches are settled too, see [selector.move]
+
 	suspected chan struct{}             // has a token if the members are to be compared
 	failure   atomic.Pointer[time.Time] // when the request that failed last was sent
 	memberID  atomic.Uint64             // 0 before the first response

@@ -35,9 +35,21 @@ func interceptStream(
 		c.cancel(nil)
 		return nil, c.explain(err)
 	}
-	// The library's own streams start over in the present.
-	s := &stream{ClientStream: opened, call: c, settles: method == watchMethod && !contexts.IsRepeatable(ctx)}
-	if r := c.route.Load(); s.settles && r != nil && r.token != "" {
+
+	s := &stream{ClientStream: opened, call: c}
+	r := c.route.Load()
+	if method != watchMethod || r == nil {
+		return s, nil
+	}
+
+	// The library's own watches start over in the present, and replace a stream whose token has expired.
+	if contexts.IsRepeatable(ctx) {
+		s.settles = r.stay.settlesWaits
+		return s, nil
+	}
+
+	s.settles = true
+	if r.token != "" {
 		s.ClientStream = keepToken(opened, c)
 	}
 	return s, nil
