@@ -1,0 +1,58 @@
+package lock
+
+import "time"
+
+const (
+	// slowRead is the latency from which on the reads of a sweeper are paced.
+	slowRead = 100 * time.Millisecond
+	// They then begin so many times that latency apart, but at most maxReadGap.
+	failedCallGap, routineGap = 4, 16
+	maxReadGap                = 10 * time.Second
+)
+
+// A pace spaces the reads of a [sweeper] out while the server is slow, so that more keys share each.
+//
+// A call that times out costs a join and a deletion, like one that succeeds. If it cost reads of its own too, a
+// backlog that makes calls time out would raise the load, and so would never drain. The zero value allows any read.
+type pace struct {
+	latest, previous time.Duration // how long the last two reads took
+	began            time.Time     // when the last read began
+	beganForCall     time.Time     // likewise, of those for a call that had just failed
+}
+
+// An urgency says whether anybody waits for a read.
+type urgency int
+
+const (
+	routine urgency = iota
+	forFailedCall
+)
+
+// next returns when a read may begin. Routine reads don't delay that for a failed call, whose key is likely to
+// exist and to block others.
+func (p *pace) next(u urgency) time.Time {
+	// A single slow read may have met an outage, or a member that is unresponsive.
+	latency := min(p.latest, p.previous)
+	if latency < slowRead {
+		return time.Time{}
+	}
+
+	if u == forFailedCall {
+		return p.beganForCall.Add(min(failedCallGap*latency, maxReadGap))
+	}
+	return p.began.Add(min(routineGap*latency, maxReadGap))
+}
+
+// begin records that a read begins.
+func (p *pace) begin(u urgency) {
+	p.began = time.Now()
+	if u == forFailedCall {
+		p.beganForCall = p.began
+	}
+}
+
+// end records how long a read took.
+func (p *pace) end(took time.Duration) {
+	p.previous = p.latest
+	p.latest = took
+}
