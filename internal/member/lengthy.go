@@ -10,10 +10,13 @@ import (
 )
 
 // lengthy reports whether a request may take long on a healthy member, because it may concern any number of
-// keys. No read counts against a member that answers probes, which are reads too.
+// keys, or wait for the logins of any number of clients. No read counts against a member that answers probes,
+// which are reads too.
 func lengthy(ctx context.Context, req any) bool {
 	switch req := req.(type) {
 	case *pb.RangeRequest, *pb.CompactionRequest, *pb.LeaseRevokeRequest, *pb.LeaseTimeToLiveRequest, *pb.LeaseLeasesRequest:
+		return true
+	case *pb.AuthenticateRequest:
 		return true
 	case *pb.DeleteRangeRequest:
 		return len(req.RangeEnd) > 0

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
-	"time"
+	"weak"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -14,33 +14,32 @@ import (
 	"google.golang.org/grpc/status"
 
 	"example.com/etcd/concurrency/internal/rawclient"
+	"example.com/etcd/concurrency/internal/retry"
+	"example.com/etcd/concurrency/internal/weakmap"
 )
 
 // etcd's default tokens stay alive only on members that see them. So after a move, each request may be refused,
 // and etcd's client logs in for each. That can take more CPU time than the member has, so they share a login.
 
-// shareFor is how long a login takes on further callers. One that is stuck, as behind a proxy, then holds up
-// only a few.
-const shareFor = 500 * time.Millisecond
+const timeToLiveMethod = "/etcdserverpb.Lease/LeaseTimeToLive"
 
 type loginKey struct {
-	conn           *grpc.ClientConn
+	conn           weak.Pointer[grpc.ClientConn] // weak, because the options may outlive many clients
 	name, password string
 }
 
-// A login runs in the background. If it ended with its first caller, a server that is slower than the
-// callers' deadlines would begin one after the other, and complete none.
-type login struct {
-	callers sync.WaitGroup
-	done    chan struct{} // closed when the fields below are set
-	resp    pb.AuthenticateResponse
-	err     error
-}
-
-// logins has the login of each client that takes on further callers.
+// logins has the logins of each client and user, for as long as one is in flight.
 type logins struct {
 	mu     sync.Mutex
-	latest map[loginKey]*login
+	byUser weakmap.Map[loginKey, retry.Logins]
+}
+
+func (all *logins) of(cc *grpc.ClientConn, user *pb.AuthenticateRequest) *retry.Logins {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+
+	key := loginKey{weak.Make(cc), user.Name, user.Password}
+	return all.byUser.Get(key, func() *retry.Logins { return new(retry.Logins) })
 }
 
 // intercept is a [grpc.UnaryClientInterceptor].
@@ -53,22 +52,28 @@ func (all *logins) intercept(
 	if !isLogin || !ok || cc.GetState() != connectivity.Ready {
 		return invoke(ctx, method, req, resp, cc, opts...)
 	}
-	send := func(ctx context.Context, resp *pb.AuthenticateResponse) error {
-		return invoke(ctx, method, req, resp, cc, slices.DeleteFunc(slices.Clone(opts), writesToCaller)...)
+
+	opts = slices.DeleteFunc(slices.Clone(opts), writesToCaller)
+	shared, err := all.of(cc, user).Share(ctx, retry.Login{
+		Send: func(ctx context.Context) (*pb.AuthenticateResponse, error) {
+			resp := new(pb.AuthenticateResponse)
+			return resp, invoke(ctx, method, req, resp, cc, opts...)
+		},
+		// A ping that is overdue also has the members compared, so the login leaves one that freezes meanwhile.
+		Ping: func(ctx context.Context) error {
+			return invoke(ctx, timeToLiveMethod, new(pb.LeaseTimeToLiveRequest), new(pb.LeaseTimeToLiveResponse), cc, opts...)
+		},
+	})
+	if err != nil && ctx.Err() != nil {
+		return status.FromContextError(ctx.Err()).Err()
 	}
-	for ctx.Err() == nil {
-		l, started := all.join(ctx, loginKey{cc, user.Name, user.Password}, send)
-		if !l.wait(ctx) {
-			break
-		}
-		if l.err == nil {
-			result.Header, result.Token = l.resp.Header, l.resp.Token
-		}
-		if l.err == nil || started || appliesToAll(l.err) {
-			return l.err
-		}
+	if err != nil {
+		return err
 	}
-	return status.FromContextError(ctx.Err()).Err()
+
+	result.Header = shared.Header
+	result.Token = shared.Token
+	return nil
 }
 
 // interceptRefusedLogin sends a login again without the client's token, if that is why it was refused. etcd 3.4.23
@@ -81,57 +86,6 @@ func interceptRefusedLogin(
 		return rawclient.WithoutToken(cc, func() error { return invoke(ctx, method, req, resp, cc, opts...) })
 	}
 	return err
-}
-
-// join returns a recent login, or starts one that calls send. The caller has to wait for it.
-func (all *logins) join(
-	ctx context.Context, key loginKey, send func(context.Context, *pb.AuthenticateResponse) error,
-) (l *login, started bool) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	if l = all.latest[key]; l != nil {
-		l.callers.Add(1)
-		return l, false
-	}
-	l = &login{done: make(chan struct{})}
-	l.callers.Add(1)
-	all.latest[key] = l
-	stopSharing := sync.OnceFunc(func() {
-		all.mu.Lock()
-		defer all.mu.Unlock()
-		delete(all.latest, key)
-	})
-	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	abandon := time.AfterFunc(shareFor, func() {
-		stopSharing()
-		l.callers.Wait()
-		cancel() // otherwise all logins of an outage would reach the server when it ends
-	})
-	go func() {
-		defer cancel()
-		l.err = send(ctx, &l.resp)
-		abandon.Stop()
-		stopSharing()
-		close(l.done)
-	}()
-	return l, true
-}
-
-// wait reports whether the login has ended before ctx.
-func (l *login) wait(ctx context.Context) bool {
-	defer l.callers.Done()
-	select {
-	case <-l.done:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
-// appliesToAll reports whether the error of a login is independent of its caller's metadata.
-func appliesToAll(err error) bool {
-	refusal, ok := errors.AsType[rpctypes.EtcdError](rpctypes.Error(err))
-	return ok && !errors.Is(refusal, rpctypes.ErrNoLeader)
 }
 
 // writesToCaller reports whether gRPC would set a variable of a caller, who may have returned.

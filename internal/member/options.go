@@ -18,7 +18,7 @@ import (
 
 // DialOptions installs the balancer and the interceptors.
 func DialOptions() []grpc.DialOption {
-	shared := &logins{latest: map[loginKey]*login{}}
+	shared := new(logins)
 	return rawclient.Own(
 		grpc.WithDisableServiceConfig(), // that of etcd's resolver, which asks for round_robin
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"`+balancerName+`": {}}]}`),

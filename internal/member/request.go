@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -31,6 +32,9 @@ func interceptRequest(
 			c.answeredBy(r.GetHeader())
 			c.route.Load().selector.inFlight.observe(r.GetHeader())
 		}
+		if _, isLogin := req.(*pb.AuthenticateRequest); isLogin && err != nil {
+			blameForLogin(c, err)
+		}
 		return c.explain(err)
 	}
 	switch {
@@ -44,6 +48,15 @@ func interceptRequest(
 		return sendBreakable() // the library has to know that it may be applied twice
 	}
 	return invoke(ctx, method, req, resp, cc, opts...)
+}
+
+// blameForLogin counts a login that has failed against its member, however long it has taken. Unlike other lengthy
+// requests, a login can't be too large for the server's timeout, which leaves out the check of the password.
+func blameForLogin(c *call, err error) {
+	r := c.route.Load()
+	if r != nil && memberAtFault(err) {
+		r.stay.failed(err, time.Now())
+	}
 }
 
 // harmless reports whether a request can be sent again without telling its sender.

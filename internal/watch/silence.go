@@ -29,7 +29,8 @@ func (st *stream) failIfUnanswered() {
 	if st.pending == 0 {
 		return
 	}
-	if st.unanswered++; st.unanswered > maxUnanswered {
+	st.unanswered++
+	if st.unanswered > maxUnanswered && !st.awaitsLogin() {
 		st.fail(broken)
 	}
 }
@@ -38,7 +39,14 @@ func (st *stream) failIfUnanswered() {
 // revision lately, it is only busy, or the user is. Otherwise its member is unresponsive, has stopped
 // applying changes, or has an older store than before.
 func (st *stream) failIfStale() {
-	if time.Since(st.advanced) > retry.HedgeAfter(st.group.failoverTimeout) {
+	if time.Since(st.advanced) > retry.HedgeAfter(st.group.failoverTimeout) && !st.awaitsLogin() {
 		st.fail(broken)
 	}
+}
+
+// awaitsLogin reports whether the stream is silent because a live member is still working on its login. That of
+// another stream would have to wait even longer. The audits stand in for the events meanwhile.
+func (st *stream) awaitsLogin() bool {
+	d, ok := st.transport.(*direct)
+	return ok && !d.opened.Load() && st.all.conn.LoggingIn()
 }
