@@ -14,11 +14,12 @@ import (
 // stream is a stream of renewals to one member.
 type stream struct {
 	opened int // the number of the renewal for which it was opened
+	began  time.Time
 	cancel context.CancelFunc
 	wake   chan struct{} // has a token if there is something to send
 
 	// The fields below are guarded by the mutex of the Renewals.
-	connected  bool                     // false while it waits for a connection
+	connected  bool                     // false while it waits for a connection or a login
 	unsent     []sending                // in the order in which they will be sent
 	owed       map[v3.LeaseID][]sending // without an answer, unsent ones included, the oldest first
 	lastAnswer time.Time                // when the last answer was received
