@@ -71,6 +71,18 @@ func TestBudget_LoginIsNotHedgedOnASlowServer(t *testing.T) {
 	})
 }
 
+func TestBudget_CallsLeaveALoginItsFreeRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBudget()
+		b.empty()
+
+		began := time.Now()
+		require.True(t, b.spend(t.Context(), began, time.Second, time.Second, forCall))
+		require.True(t, b.spend(t.Context(), began, time.Second, time.Second, forLogin))
+		require.Equal(t, time.Second, time.Since(began))
+	})
+}
+
 func TestBudget_SlowResponseEmptiesIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		caller := newCaller(10 * time.Second)
