@@ -16,7 +16,7 @@
 // TestRecovery restarts the members under a fleet with a password, whose logins then wait for the members' CPUs. Fifty
 // clients stand for all replicas, and their logins weigh accordingly. With and without the failover options, the fleet
 // may need at most 1.5 times upstream's logins and time to recover. The lost sessions are only printed. By default the
-// test plays the rows for 1,000 replicas, and this plays all:
+// test plays the outages for 1,000 replicas, and this plays all:
 //
 //	go test -v ./internal/tests/fleet -run TestRecovery -all
 package fleet

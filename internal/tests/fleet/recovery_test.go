@@ -24,8 +24,6 @@ const (
 	clients = 50
 	// maxRatio bounds our logins and our time to recover, in multiples of upstream's.
 	maxRatio = 1.5
-	// maxPlays bounds how often a row is played.
-	maxPlays = 8
 	// giveUpAfter is how long a fleet gets to recover.
 	giveUpAfter = 10 * time.Minute
 )
@@ -34,12 +32,15 @@ const (
 type disruption struct {
 	name string
 	do   func(*cluster)
+	// plays is over how many runs the figures are averaged. gRPC picks members at random, which matters most if
+	// they restart one by one.
+	plays int
 }
 
 var disruptions = []disruption{
-	{"outage of 3 s", outage(3 * time.Second)},
-	{"outage of 45 s", outage(45 * time.Second)},
-	{"rolling restart", rollingRestart},
+	{"outage of 3 s", outage(3 * time.Second), 2},
+	{"outage of 45 s", outage(45 * time.Second), 2},
+	{"rolling restart", rollingRestart, 6},
 }
 
 func outage(length time.Duration) func(*cluster) {
@@ -93,11 +94,14 @@ func (r recovery) keepsUpWith(upstream recovery) bool {
 
 func TestRecovery(t *testing.T) {
 	sizes := []int{1000}
+	chosen := disruptions[:2]
 	if *all {
 		sizes = []int{300, 1000, 2000}
+		chosen = disruptions
 	}
+
 	for _, size := range sizes {
-		for _, d := range disruptions {
+		for _, d := range chosen {
 			t.Run(fmt.Sprintf("%d replicas, %s", size, d.name), func(t *testing.T) {
 				t.Parallel()
 				compareRecovery(t, size, d)
@@ -106,21 +110,17 @@ func TestRecovery(t *testing.T) {
 	}
 }
 
-// compareRecovery plays one row. gRPC picks members at random, and with so few clients upstream's may be lucky.
-// So a row that misses its target is played again, and is then judged by the average of all its plays.
 func compareRecovery(t *testing.T, size int, d disruption) {
 	var upstream, plain, withOptions recovery
-	for range maxPlays {
+	for range d.plays {
 		upstream.add(disrupt(t, size, d, (*replica).runUpstream))
 		plain.add(disrupt(t, size, d, (*replica).runHere))
 		withOptions.add(disrupt(t, size, d, (*replica).runHere, failover.DialOptions()...))
-
-		t.Logf("%d replicas, %s\nupstream: %v\nhere:     %v\nfailover: %v", size, d.name, upstream, plain, withOptions)
-		if plain.keepsUpWith(upstream) && withOptions.keepsUpWith(upstream) {
-			return
-		}
 	}
-	t.Errorf("the fleet needs more than %v times upstream's logins or time", maxRatio)
+
+	t.Logf("%d replicas, %s\nupstream: %v\nhere:     %v\nfailover: %v", size, d.name, upstream, plain, withOptions)
+	require.True(t, plain.keepsUpWith(upstream), "without the failover options")
+	require.True(t, withOptions.keepsUpWith(upstream), "with the failover options")
 }
 
 // disrupt starts a fleet of the given size, and measures how it recovers from d.
