@@ -72,6 +72,44 @@ func TestRecovery_MovesEndAfterABurst(t *testing.T) {
 	}
 }
 
+// The clients have to redial, and each keeps a token alive for a watch of the program.
+func TestRecovery_ClientsWithWatchesComeToRest(t *testing.T) {
+	for name, disturb := range map[string]func(c *cluster, client *clientv3.Client, during func()){
+		"Outage": func(c *cluster, _ *clientv3.Client, during func()) { c.restartAll(during) },
+		"FrozenMember": func(c *cluster, client *clientv3.Client, during func()) {
+			c.inUse(client).set(frozen)
+			during()
+			c.limitCapacity() // replaces the fault
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, c *cluster) {
+				user := withPassword(t, c)
+				var clients []*clientv3.Client
+				var watches []clientv3.WatchChan
+				for range 4 {
+					client := c.client(user)
+					clients = append(clients, client)
+					watches = append(watches, watch(t, client))
+				}
+				c.limitCapacity()
+
+				disturb(c, clients[0], func() { readSteadily(t, clients, 10, 2*time.Second) })
+				readSteadily(t, clients, 40, 2*time.Second)
+
+				c.forget()
+				assert.Zero(t, readSteadily(t, clients, 10, 500*time.Millisecond))
+				assert.InEpsilon(t, 10*steadyRate, c.reads(), 0.1)
+				assert.Zero(t, c.count("Authenticate"))
+				assert.Zero(t, c.count("Watch"))
+				for _, events := range watches {
+					requireEvent(t, clients[0], events, time.Second)
+				}
+			})
+		})
+	}
+}
+
 func TestRecovery_WaitsLeaveAFrozenMemberAfterEarlierMoves(t *testing.T) {
 	for name, test := range map[string]struct {
 		waiters, moves int

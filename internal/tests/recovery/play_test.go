@@ -18,7 +18,6 @@ import (
 const (
 	capacity   = 40 // requests a second; it is low because each request costs real time
 	roundTrip  = 10 * time.Millisecond
-	processes  = 4
 	ttl        = 10 * time.Second
 	period     = 10 * time.Second // over which calls are measured
 	maxPeriods = 18
@@ -43,7 +42,7 @@ func play(t *testing.T, r row, lib library.Library, start func(*process) call) (
 	virtual.Run(t, virtual.Options{Trace: s.count}, func(b *virtual.Bubble) {
 		s.Bubble = b
 		s.outside, _ = b.Client("outside")
-		for i := range processes {
+		for i := range *processes {
 			client, network := b.Client(fmt.Sprint("process", i))
 			network.SetRoundTrip(virtual.RoundTrip{Min: roundTrip, Max: roundTrip})
 			s.calls = append(s.calls, start(newProcess(b.T(), lib, client)))
@@ -108,7 +107,7 @@ func (s *service) begin(delay time.Duration, into *sample) {
 
 		n := int(s.begun.Add(1))
 		began := time.Now()
-		err := s.calls[n%processes](ctx, n)
+		err := s.calls[n%len(s.calls)](ctx, n)
 		into.took.Add(int64(time.Since(began)))
 		if err == nil {
 			into.succeeded.Add(1)

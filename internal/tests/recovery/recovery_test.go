@@ -15,6 +15,7 @@ import (
 
 var (
 	all          = flag.Bool("all", false, "play every row, and not only the selection")
+	processes    = flag.Int("processes", 4, "how many share the calls")
 	withUpstream = flag.Bool("upstream", false, "play upstream too, and log its figures")
 )
 
@@ -25,7 +26,7 @@ var deadlines = []time.Duration{time.Second, 30 * time.Second}
 var selection = []string{
 	"FreeMutexes/Slow/1s", "FreeMutexes/Burst/30s", "FreeLocks/Outage/1s", "Unshared/Slow/30s",
 	"BusyMutex/Slow/1s", "BusyLocks/Burst/1s", "Readers/Burst/1s", "Permits/Restart/30s", "LocalMutex/Slow/1s",
-	"Sessions/Outage/30s", "BoundSessions/Burst/1s", "Traced/Burst/30s",
+	"Sessions/Outage/30s", "BoundSessions/Burst/1s", "Traced/Burst/30s", "ExtraSessions/Burst/30s",
 	"Standbys/Restart/1s", "Candidates/Outage/1s", "Retry/Restart/1s", "Barriers/Restart/1s",
 }
 

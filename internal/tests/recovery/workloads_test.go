@@ -42,6 +42,7 @@ var workloads = []workload{
 	{"BoundSessions", sessionLimit, boundSessions, boundSessions},
 	{"Unshared", freeLimit, unshared, unshared},
 	{"Traced", freeLimit, traced, freeMutexes},
+	{"ExtraSessions", freeLimit, extraSessions, freeMutexes},
 	{"Standbys", capacity, beside(standby), nil},
 	{"Candidates", capacity, beside(candidate), nil},
 	{"Retry", capacity, beside(retrying), nil},
@@ -86,10 +87,16 @@ func freeLocks(p *process) call {
 	return func(ctx context.Context, n int) error { return locks.Do(ctx, fmt.Sprint("orders/", n), noWork) }
 }
 
+// extraSessions is freeLocks for a user other than root, who gets more sessions when calls pile up.
+func extraSessions(p *process) call {
+	p.client.Username = "shop"
+	return freeLocks(p)
+}
+
 // traced is freeLocks with a hook that is busy for 70% of the time too.
 func traced(p *process) call {
 	locks := p.newLocks(concurrency.WithTrace(&concurrency.Trace{
-		Joined: func(concurrency.LineEvent) { time.Sleep(processes * time.Second / freeLimit) },
+		Joined: func(concurrency.LineEvent) { time.Sleep(time.Duration(*processes) * time.Second / freeLimit) },
 	}))
 	return func(ctx context.Context, n int) error { return locks.Do(ctx, fmt.Sprint("orders/", n), noWork) }
 }
@@ -210,5 +217,5 @@ func barrier(ctx context.Context, p *process, name string) error {
 	if err != nil {
 		return err
 	}
-	return concurrency.NewDoubleBarrier(s.(library.Bare).Bare(), name, 3*processes).Enter(ctx)
+	return concurrency.NewDoubleBarrier(s.(library.Bare).Bare(), name, 3*(*processes)).Enter(ctx)
 }
