@@ -195,13 +195,19 @@ func (q *queue) giveTurn(c *contender, step standing) {
 
 // expire ends a turn that has lasted too long.
 func (q *queue) expire(c *contender) {
-	// On servers that are slow anyway, maxTurn ends a turn before its response is due.
-	if c.standing == committing && 2*q.latency.usual <= maxTurn {
+	if c.standing == committing && q.responseIsDue() {
 		q.unanswered++
 	}
 	q.stepAside(c)
 	c.standing = overdue
 	q.admit()
+}
+
+// responseIsDue reports whether a commit that has outlasted its turn should have had a response. On servers that
+// are slow anyway, maxTurn ends every turn early, and only a silence of all commits says anything.
+func (q *queue) responseIsDue() bool {
+	usual := q.latency.usual
+	return 2*usual <= maxTurn || time.Since(q.updated) > usual+usual/2
 }
 
 // enqueue adds c to the waiters. One that has lost a turn keeps its position.
