@@ -8,6 +8,9 @@ const (
 	// They then begin so many times that latency apart, but at most maxReadGap.
 	failedCallGap, routineGap = 4, 16
 	maxReadGap                = 10 * time.Second
+	// freeReads is how many reads for failed calls in a row are not paced. A few calls time out on a server that is
+	// merely distant, and their keys should not block others for longer than necessary.
+	freeReads = 4
 )
 
 // A pace spaces the reads of a [sweeper] out while the server is slow, so that more keys share each.
@@ -18,6 +21,7 @@ type pace struct {
 	latest, previous time.Duration // how long the last two reads took
 	began            time.Time     // when the last read began
 	beganForCall     time.Time     // likewise, of those for a call that had just failed
+	inARow           int           // such reads, without a long pause between them
 }
 
 // An urgency says whether anybody waits for a read.
@@ -37,18 +41,28 @@ func (p *pace) next(u urgency) time.Time {
 		return time.Time{}
 	}
 
-	if u == forFailedCall {
+	switch {
+	case u == routine:
+		return p.began.Add(min(routineGap*latency, maxReadGap))
+	case p.inARow < freeReads:
+		return time.Time{}
+	default:
 		return p.beganForCall.Add(min(failedCallGap*latency, maxReadGap))
 	}
-	return p.began.Add(min(routineGap*latency, maxReadGap))
 }
 
 // begin records that a read begins.
 func (p *pace) begin(u urgency) {
 	p.began = time.Now()
-	if u == forFailedCall {
-		p.beganForCall = p.began
+	if u == routine {
+		return
 	}
+
+	if p.began.Sub(p.beganForCall) > 2*maxReadGap {
+		p.inARow = 0
+	}
+	p.inARow++
+	p.beganForCall = p.began
 }
 
 // end records how long a read took.

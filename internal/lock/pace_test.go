@@ -29,7 +29,10 @@ func TestPace(t *testing.T) {
 				for _, took := range test.took {
 					p.end(took)
 				}
-				p.begin(test.last)
+				for range freeReads {
+					require.Zero(t, p.next(forFailedCall))
+					p.begin(test.last)
+				}
 				require.Equal(t, test.gap, max(time.Until(p.next(test.next)), 0))
 			})
 		})

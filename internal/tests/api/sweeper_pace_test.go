@@ -1,0 +1,49 @@
+package api_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+)
+
+// So many calls time out on a distant server that the read for the last one is put off. Then the process exits.
+func TestSweeper_CloseWaitsForAPostponedRead(t *testing.T) {
+	t.Parallel()
+	const roundTrip = 200 * time.Millisecond
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		outside, _ := b.Client("outside")
+		client, network := b.Client("process")
+		running, stop := context.WithCancel(t.Context())
+		defer stop()
+		session, err := concurrency.NewSession(client, concurrency.WithContext(running))
+		require.NoError(t, err)
+		network.SetRoundTrip(virtual.RoundTrip{Min: roundTrip, Max: roundTrip})
+
+		timeOut := func(n int) error {
+			ctx, cancel := context.WithTimeout(running, roundTrip*2/3)
+			defer cancel()
+			return concurrency.NewMutex(session, fmt.Sprint("locks/", n)).Lock(ctx)
+		}
+		for n := range 8 {
+			require.ErrorIs(t, timeOut(n), context.DeadlineExceeded)
+		}
+		time.Sleep(2 * time.Second)
+		other := etcdtest.Go(func() error { return timeOut(8) })
+		time.Sleep(time.Millisecond)
+		require.ErrorIs(t, timeOut(9), context.DeadlineExceeded)
+		require.ErrorIs(t, other.Wait(t), context.DeadlineExceeded)
+		require.NotEmpty(t, etcdtest.Keys(t, outside, "locks/"))
+
+		stop()
+		require.ErrorIs(t, session.Close(), context.Canceled)
+		require.Empty(t, etcdtest.Keys(t, outside, "locks/"))
+	})
+}
