@@ -164,3 +164,20 @@ func TestGoAway_WaitsThatHaveStayedLeaveTheirMember(t *testing.T) {
 		})
 	}
 }
+
+func TestGoAway_ANewWaiterLeavesAStreamThatHasStayed(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client()
+		takeOver := c.standBy(client, manyWaiters)
+		var left *member
+		for range 2 {
+			left = c.inUse(client)
+			c.goAway(left)
+			time.Sleep(time.Second)
+		}
+
+		left.set(frozen)
+		c.standBy(client, 1)(watchMoveTime)
+		takeOver(moveTime)
+	})
+}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -133,4 +134,43 @@ func TestRecovery_WaitsLeaveAFrozenMemberAfterEarlierMoves(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRecovery_WaitsDoNotStaySettled(t *testing.T) {
+	// settle has the client move in circles with many waiters.
+	settle := func(c *cluster, client *clientv3.Client) (takeOver func(time.Duration)) {
+		takeOver = c.standBy(client, manyWaiters)
+		for range 3 {
+			c.inUse(client).set(frozen)
+			within(c.t, time.Second, get(client))
+			time.Sleep(time.Second)
+			c.setAll(nil)
+		}
+		return takeOver
+	}
+
+	t.Run("AfterAGoAway", func(t *testing.T) {
+		inVirtualTime(t, func(t *testing.T, c *cluster) {
+			client := c.client()
+			takeOver := settle(c, client)
+			left := c.inUse(client)
+			c.goAway(left)
+			time.Sleep(time.Second)
+
+			left.set(frozen)
+			takeOver(moveTime)
+		})
+	})
+	t.Run("OnALaterStream", func(t *testing.T) {
+		inVirtualTime(t, func(t *testing.T, c *cluster) {
+			client := c.client()
+			settle(c, client)(moveTime)
+			require.Zero(t, load(t, 10*manyWaiters, 100*time.Millisecond, time.Second, get(client)))
+			takeOver := c.standBy(client, 1)
+
+			c.inUse(client).set(frozen)
+			within(t, time.Second, get(client))
+			takeOver(moveTime)
+		})
+	})
 }

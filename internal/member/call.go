@@ -53,6 +53,9 @@ func callOf(ctx context.Context) *call {
 	return c
 }
 
+// isWait reports whether the call is one of the [waits]. The login of such a stream has its context too.
+func (c *call) isWait() bool { return c.isStream && contexts.WatchCount(c.ctx) != nil }
+
 // route returns the stay for a call, and has the call broken off with its group unless detach is called first.
 func (s *selector) route(c *call) (st *stay, detach func() bool) {
 	if c == nil {
@@ -63,16 +66,15 @@ func (s *selector) route(c *call) (st *stay, detach func() bool) {
 	if c.isStream {
 		group, token = &s.inFlight.streams, rawclient.Token(s.current.Load().conn)
 	}
-	watchCount := contexts.WatchCount(c.ctx)
-	isWait := c.isStream && watchCount != nil // the login of such a stream has its context too
-	if isWait {
+	if c.isWait() {
 		group = &s.waits.streams
 	}
 
 	brokenOff := group.join() // first, or a call could go to the old member and miss the move
 	st = s.current.Load()
 	detach = context.AfterFunc(brokenOff, func() {
-		if isWait {
+		if c.isWait() {
+			watchCount := contexts.WatchCount(c.ctx)
 			s.waits.moved.Add(int64(watchCount()))
 		}
 		c.cancel(errBrokenOff)

@@ -44,7 +44,7 @@ func interceptStream(
 
 	// The library's own watches start over in the present, and replace a stream whose token has expired.
 	if contexts.IsRepeatable(ctx) {
-		s.settles = r.stay.settlesWaits
+		s.settles = r.stay.settlesWaits && !r.selector.waits.paidFor()
 		return s, nil
 	}
 
@@ -97,7 +97,7 @@ func (s *stream) expect() {
 	defer s.mu.Unlock()
 	switch {
 	case r == nil: // an interceptor serves the stream, or the program has replaced the balancer
-	case s.call.unsupervised.Load() && s.abandon == nil:
+	case s.isUnsupervised(r) && s.abandon == nil:
 		s.abandon = time.AfterFunc(abandonAfter, func() { s.call.cancel(errBrokenOff) })
 	case s.pending != nil:
 		s.pending.remind()
@@ -108,6 +108,12 @@ func (s *stream) expect() {
 		}
 		s.pending = st.expect(!s.answered) // etcd's gRPC proxy holds back all responses for a lease but the first
 	}
+}
+
+// isUnsupervised reports whether the stream is on a connection that no probe tests.
+func (s *stream) isUnsupervised(r *route) bool {
+	skippedGoAway := r.left() && !s.settles // see [waits]
+	return skippedGoAway || s.call.unsupervised.Load()
 }
 
 func (s *stream) received(err error) {

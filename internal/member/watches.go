@@ -169,6 +169,10 @@ func (s *selector) dropWatches(conn balancer.SubConn) {
 	}
 	w.end()
 	for c := range w.calls {
+		if c.isWait() {
+			c.cancel(errBrokenOff) // this starts no loop, because a stay that begins with a GOAWAY settles no waits
+			continue
+		}
 		c.unsupervised.Store(true)
 		s.strays[c] = struct{}{}
 	}
