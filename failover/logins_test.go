@@ -52,7 +52,7 @@ func TestLogins_RequestsWaitForOneThatIsQueued(t *testing.T) {
 
 		within(t, queueTime+time.Second, inspect(client))
 		require.Equal(t, 2, c.count("Authenticate"), "a login and its spare")
-		require.LessOrEqual(t, c.count("LeaseTimeToLive"), 60, "pings")
+		require.LessOrEqual(t, c.count("LeaseTimeToLive"), 70, "pings")
 	})
 }
 
@@ -165,6 +165,41 @@ func TestLogins_LeaveAFrozenMemberBehindAProxy(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestLogins_OutlastAFaultThatSwallowsTheSpareToo(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client(withPassword(t, c), knowing(c.members[0]))
+		time.Sleep(tokenLife)
+
+		end := time.Now().Add(800 * time.Millisecond)
+		c.setAll(only(func(string) (time.Duration, error) {
+			if time.Now().Before(end) {
+				return forever, nil
+			}
+			return 0, nil
+		}, "Authenticate", "LeaseTimeToLive"))
+		require.Zero(t, load(t, 10, 100*time.Millisecond, 5*time.Second, get(client)))
+	})
+}
+
+func TestLogins_AShortSessionSendsAPairOfSpares(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.clientWith(nil, withPassword(t, c))
+		var logins atomic.Int64
+		c.setAll(only(func(string) (time.Duration, error) {
+			if logins.Add(1) <= 2 {
+				return forever, nil
+			}
+			return 0, nil
+		}, "Authenticate"))
+
+		session, err := concurrency.NewSession(client, concurrency.WithTTL(3))
+		require.NoError(t, err)
+		defer session.Close()
+		time.Sleep(10 * time.Second)
+		require.NoError(t, session.Ctx().Err())
+	})
 }
 
 func TestLogins_LeaveAMemberThatFreezesMeanwhile(t *testing.T) {

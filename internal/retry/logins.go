@@ -156,10 +156,7 @@ func (l *Logins) start(ctx context.Context, login *Login) {
 	if l.live == nil {
 		supervising, stop := context.WithCancel(values)
 		l.live = &cohort{began: time.Now(), logins: map[*flight]struct{}{}, stop: stop}
-
-		// One loss is to be expected while a member is frozen, and a short session has time for only a few tries.
-		pause := firstRollCall << max(l.losses-1, 0)
-		go l.supervise(supervising, l.live, login.Ping, pause)
+		go l.supervise(supervising, l.live, login.Ping, firstRollCall<<l.losses)
 	}
 
 	sending, cancel := context.WithCancel(values)

@@ -7,8 +7,9 @@ import (
 )
 
 const (
-	// firstRollCall is how long a login may take before the members are asked whether they are alive.
-	firstRollCall = time.Second
+	// firstRollCall is how long a login may take before the members are asked whether they are alive. If it
+	// came later than the spare, a short fault could swallow both logins and go unnoticed.
+	firstRollCall = spareAfter
 	// maxRollCallPause bounds the pauses, which double from there.
 	maxRollCallPause = 32 * time.Second
 
