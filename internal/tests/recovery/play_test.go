@@ -20,7 +20,7 @@ const (
 	roundTrip  = 10 * time.Millisecond
 	ttl        = 10 * time.Second
 	period     = 10 * time.Second // over which calls are measured
-	maxPeriods = 18
+	maxPeriods = 60
 )
 
 // A service is the processes that run a workload.
