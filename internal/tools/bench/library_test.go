@@ -2,9 +2,11 @@ package bench
 
 import (
 	"context"
+	"errors"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	upstream "go.etcd.io/etcd/client/v3/concurrency"
 	recipe "go.etcd.io/etcd/client/v3/experimental/recipes"
@@ -70,8 +72,13 @@ var theirs = library{
 		}, err
 	},
 	transact: func(client *clientv3.Client, f func(stm)) error {
-		_, err := upstream.NewSTM(client, func(s upstream.STM) error { f(s); return nil })
-		return err
+		for {
+			// Upstream fails if a later read reaches a member that lags, so a program has to try again.
+			_, err := upstream.NewSTM(client, func(s upstream.STM) error { f(s); return nil })
+			if !errors.Is(err, rpctypes.ErrFutureRev) {
+				return err
+			}
+		}
 	},
 	errLocked: upstream.ErrLocked,
 }
