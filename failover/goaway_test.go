@@ -100,6 +100,23 @@ func TestGoAway_ReadsOfWaitersStartNoLoop(t *testing.T) {
 	}
 }
 
+func TestGoAway_SlowWatchesAreNotAbandoned(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client(knowing(c.members[0]))
+		takeOver := c.standBy(client, manyWaiters)
+		c.renewConnections(3 * time.Second) // for a new watch, and again for its response
+		c.goAway(c.members[0])
+		time.Sleep(3 * time.Minute)
+
+		c.forget()
+		time.Sleep(2 * time.Minute)
+		require.Zero(t, c.count("Watch"))
+
+		c.setAll(nil)
+		takeOver(moveTime)
+	})
+}
+
 func TestGoAway_WaitersAddLittleToTheRequestsOfABusyClient(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
 		const requests = 20 * perConnection

@@ -186,7 +186,9 @@ func (s *selector) move(ctx context.Context, to member, withRequests bool) bool 
 	// The reads of many waiters can make each new member the slowest. If the client is going round in circles,
 	// the waits move once more, and then stay behind as the watches of the program do.
 	next := newStay(to.conn)
-	next.settlesWaits = to.avoided() && !s.waits.paidFor()
+	if to.avoided() && !s.waits.paidFor() {
+		next.settlesWaitsUntil = time.Now().Add(avoidFor)
+	}
 
 	old := s.current.Load()
 	s.use(next)

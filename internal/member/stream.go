@@ -14,7 +14,7 @@ import (
 
 const watchMethod = "/etcdserverpb.Watch/Watch"
 
-// abandonAfter is how long a new watch may go without a response on a stream whose member can't be probed.
+// abandonAfter is how long at least a new watch may go without a response on a stream whose member can't be probed.
 const abandonAfter = 5 * time.Second
 
 // resumable reports whether the method is a stream that its users open again after a lost connection.
@@ -44,7 +44,7 @@ func interceptStream(
 
 	// The library's own watches start over in the present, and replace a stream whose token has expired.
 	if contexts.IsRepeatable(ctx) {
-		s.settles = r.stay.settlesWaits && !r.selector.waits.paidFor()
+		s.settles = time.Now().Before(r.stay.settlesWaitsUntil)
 		return s, nil
 	}
 
@@ -98,7 +98,10 @@ func (s *stream) expect() {
 	switch {
 	case r == nil: // an interceptor serves the stream, or the program has replaced the balancer
 	case s.isUnsupervised(r) && s.abandon == nil:
-		s.abandon = time.AfterFunc(abandonAfter, func() { s.call.cancel(errBrokenOff) })
+		// On a slow server, another stream would be no quicker, and its waiters would all read again.
+		usual := max(r.stay.usual.Load(), r.selector.current.Load().usual.Load())
+		patience := max(abandonAfter, 4*time.Duration(usual))
+		s.abandon = time.AfterFunc(patience, func() { s.call.cancel(errBrokenOff) })
 	case s.pending != nil:
 		s.pending.remind()
 	default:
