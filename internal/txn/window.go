@@ -48,7 +48,7 @@ func (w *window) record(sent time.Time, racers int) {
 	w.round.fastest = min(cmp.Or(w.round.fastest, took), took)
 	w.round.commits++
 
-	quick := w.round.fastest <= w.base+max(w.base/4, 2*w.jitter)
+	quick := w.round.fastest <= w.base+w.allowance()
 	switch {
 	case quick && w.round.commits >= racers:
 		w.grow(racers)
@@ -58,6 +58,13 @@ func (w *window) record(sent time.Time, racers int) {
 		return
 	}
 	w.round = round{began: time.Now()}
+}
+
+// allowance returns how much longer than the base a commit may take without suggesting a backlog.
+func (w *window) allowance() time.Duration {
+	// Load makes a real server uneven too. Without a bound, a large window would excuse the delay that it causes.
+	noise := min(2*w.jitter, w.base)
+	return max(w.base/4, noise)
 }
 
 func (w *window) grow(racers int) {

@@ -50,3 +50,18 @@ func TestWindow_GrowsOnlyWhenItIsFull(t *testing.T) {
 		require.Equal(t, initialWindow, w.size)
 	})
 }
+
+func TestWindow_JitterExcusesNoLongDelay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWindow()
+		race(w, 20, func(int) time.Duration { return commitTime })
+		before := w.size
+
+		time.Sleep(20 * commitTime)
+		for range before {
+			w.record(ago(20*commitTime), before)
+			w.record(ago(3*commitTime), before)
+		}
+		require.Equal(t, before/2, w.size)
+	})
+}
