@@ -184,7 +184,8 @@ func (s *selector) move(ctx context.Context, to member, withRequests bool) bool 
 	}
 
 	// The reads of many waiters can make each new member the slowest. If the client is going round in circles,
-	// the waits move once more, and then stay behind as the watches of the program do.
+	// the waits move once more, and then stay behind as the watches of the program do. Streams that begin much
+	// later have had no part in that.
 	next := newStay(to.conn)
 	if to.avoided() && !s.waits.paidFor() {
 		next.settlesWaitsUntil = time.Now().Add(avoidFor)

@@ -14,7 +14,7 @@ import (
 
 const watchMethod = "/etcdserverpb.Watch/Watch"
 
-// abandonAfter is how long at least a new watch may go without a response on a stream whose member can't be probed.
+// abandonAfter is the least time that a new watch gets for its response on a stream whose member can't be probed.
 const abandonAfter = 5 * time.Second
 
 // resumable reports whether the method is a stream that its users open again after a lost connection.

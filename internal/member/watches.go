@@ -56,7 +56,7 @@ func (s *selector) settle(c *call, r *route) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if r.left() || !r.detach() {
-		return // it is being broken off
+		return // it is being broken off, or is a wait that has skipped a GOAWAY
 	}
 	w := s.place(c, r.stay.conn)
 	context.AfterFunc(c.ctx, func() { s.unsettle(c) })

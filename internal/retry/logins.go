@@ -28,7 +28,8 @@ const (
 // whole fleet, perhaps for a minute. No timeout can tell that from a frozen member, and clients that try again make
 // the queue longer than any timeout. So the question is put to the members, with requests that cost next to nothing:
 // a login is live until it ends, a roll call misses a member, or loginTimeout has passed. A live login is not canceled,
-// and it gets one spare, for the faults that no other request meets. Only the renewals of a short session add another.
+// and it gets one spare, for the faults that no other request meets. The renewals of a short session may open
+// a pair of streams instead, because [Logins.add] leaves the limit to its callers.
 //
 // Logins that count as lost may be waiting in a queue after all, and their successors must not keep that full. So
 // losses in a row double the patience: the time before the first roll call, and the timeout.

@@ -10,7 +10,7 @@ const (
 	// maxTurn is how long a transaction may keep others waiting for one step. Its commit may have been sent to a
 	// member that has stopped responding.
 	maxTurn = 500 * time.Millisecond
-	// maxStreak is after how many commits even a long queue leaves a gap; see [queue.countCommit].
+	// maxStreak is the most commits that succeed between two gaps; see [queue.countCommit].
 	maxStreak = 32
 )
 
@@ -26,10 +26,10 @@ type queue struct {
 	window     *window
 	extraTurns int // since the last commit that has succeeded; see [contender.withdraw]
 
-	latest     snapshot  // that the last commit has left or found
+	latest     snapshot  // that the newest commit has left or found; empty for a gap
 	updated    time.Time // when latest was set
 	latency    latency
-	streak     int // commits since the last gap
+	streak     int // commits that have succeeded since the last gap
 	unanswered int // commits that have outlasted their turn since the last response
 }
 
@@ -148,7 +148,8 @@ func (q *queue) record(latest snapshot, sent time.Time) {
 	q.window.record(sent, len(q.holders))
 }
 
-// countCommit counts a commit that has succeeded, and now and then leaves a gap after it.
+// countCommit counts a commit that has succeeded, and now and then leaves a gap after it: a round trip in
+// which the key does not change.
 //
 // Transactions that run on each other's results commit once in every round trip. A process that is any farther from
 // the servers could never learn the value and commit in between. A short queue can afford more gaps than a long one.
@@ -168,7 +169,7 @@ func (q *queue) patience(c *contender) time.Duration {
 		return maxTurn // a short pause of the servers must not start a race
 	}
 
-	// That is enough to read once, but not for a function that is slow, or a member that is frozen.
+	// The time of two commits is enough to read once, but not for a function that is slow, or a member that is frozen.
 	d := 2 * q.latency.usual
 	for i := 0; i < q.unanswered && d < maxTurn; i++ {
 		d *= 4

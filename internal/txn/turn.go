@@ -12,8 +12,8 @@ import (
 	"example.com/etcd/concurrency/internal/watch"
 )
 
-// awaitTurn waits until the attempt may commit. It returns errConflict if another transaction of the client has
-// shown that the commit would conflict, and the next attempt has no use for the response.
+// awaitTurn waits until the attempt may commit, or its context ends. It returns errConflict if another transaction
+// of the client has shown that the commit would conflict, and the next attempt has no use for the response.
 func (a *Attempt) awaitTurn() error {
 	begin := time.Now()
 	turn := a.contender.acquire(a.options.Ctx, a.bid())
@@ -33,7 +33,8 @@ func (a *Attempt) awaitTurn() error {
 	return errConflict
 }
 
-// fewAttempts is how many attempts a transaction keeps for conflicts with other clients.
+// fewAttempts is with how many attempts left a transaction stops racing. It keeps them for conflicts
+// with other clients.
 const fewAttempts = 32
 
 func (a *Attempt) bid() bid {
@@ -53,7 +54,7 @@ func (a *Attempt) readSet() string {
 	if !a.options.Level.Snapshot || !a.reads.spans.empty() {
 		return unshared
 	}
-	if a.conflicts > 0 && a.report.Reading > 0 { // new values have led it to new keys, and will do so again
+	if a.conflicts > 0 && a.report.Reading > 0 { // new values have led it to new keys, and probably will again
 		return unshared
 	}
 	for key := range a.reads.keys {
@@ -133,7 +134,8 @@ func (a *Attempt) result(resp *v3.TxnResponse) snapshot {
 	return snapshot{watch.HeaderAt(resp.Header, rev), known}
 }
 
-// declined reports whether the function, which has ended with err, has decided to write nothing.
+// declined reports whether the function, which has ended with err, has decided against a write: it has made none,
+// returned an error, or called Retry.
 func (a *Attempt) declined(err error) bool {
 	if a.err != nil {
 		return a.err == errRetry // otherwise a read has failed

@@ -15,14 +15,14 @@ const (
 // A window is how many transactions of a client may race for one key. It grows while commits are as quick as
 // ever, and shrinks when they begin to wait for each other at the servers.
 //
-// It decides once in a round, which has a commit for each racer, and goes by the fastest of them. A backlog
-// delays them all, whereas one slow member does not.
+// It decides once in a round, which has at least as many commits as there are racers, and goes by the fastest of
+// them. A backlog delays them all, whereas one slow member does not.
 type window struct {
 	size  int
-	base  time.Duration // of a commit that waits for none of ours
+	base  time.Duration // of a commit that no race has delayed
 	round round
 
-	// Commits in a backlog take about as long as their neighbors, so the difference between those is noise.
+	// A backlog delays consecutive commits alike, so their difference is noise.
 	last   time.Duration // that the latest commit has taken
 	jitter time.Duration // the average difference
 }
@@ -62,7 +62,7 @@ func (w *window) record(sent time.Time, racers int) {
 
 // allowance returns how much longer than the base a commit may take without suggesting a backlog.
 func (w *window) allowance() time.Duration {
-	// Load makes a real server uneven too. Without a bound, a large window would excuse the delay that it causes.
+	// Load also raises the jitter. Without a bound, a large window would excuse the delay that it causes.
 	noise := min(2*w.jitter, w.base)
 	return max(w.base/4, noise)
 }
@@ -75,7 +75,7 @@ func (w *window) grow(racers int) {
 
 func (w *window) shrink() {
 	if w.size == 1 {
-		// Nobody races, so the delay is not of our making: the servers have other work, or have moved away.
+		// Nobody races, so the window has not caused the delay: the servers have other work, or have moved away.
 		w.base = w.round.fastest
 		return
 	}
