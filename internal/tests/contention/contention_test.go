@@ -2,6 +2,7 @@ package contention
 
 import (
 	"flag"
+	"fmt"
 	"runtime/debug"
 	"testing"
 
@@ -38,6 +39,16 @@ type result struct {
 	steady, overload outcome
 }
 
+// steadyPlays is over how many bursts the steady load is averaged. In a single one, luck decides about as many
+// deadlines as the rules allow.
+const steadyPlays = 3
+
+// addShare adds one of those plays to their average.
+func (o *outcome) addShare(play outcome) {
+	o.missed += play.missed / steadyPlays
+	o.settled += play.settled / steadyPlays
+}
+
 func play(t *testing.T, r row) (upstream, here result) {
 	virtual.Run(t, virtual.Options{Seed: *seed}, func(b *virtual.Bubble) {
 		upstream.loop = newService(b, r, library.Upstream, "loop").loop()
@@ -51,11 +62,14 @@ func play(t *testing.T, r row) (upstream, here result) {
 		alone := newService(b, r, library.Upstream, "alone").share(8, 1).slowest
 		timeout := alone + seconds(24/capacity)
 
-		steady := arrivals{burst: 20, perSecond: 0.7 * capacity, timeout: timeout}
-		upstream.steady = newService(b, r, library.Upstream, "steady").serve(steady)
-		here.steady = newService(b, r, library.Here, "steady").serve(steady)
+		for play := range steadyPlays {
+			name := fmt.Sprint("steady", play)
+			steady := arrivals{name: name, burst: 20, perSecond: 0.7 * capacity, timeout: timeout}
+			upstream.steady.addShare(newService(b, r, library.Upstream, name).serve(steady))
+			here.steady.addShare(newService(b, r, library.Here, name).serve(steady))
+		}
 
-		overload := arrivals{perSecond: 1.5 * capacity, timeout: timeout}
+		overload := arrivals{name: "arrivals", perSecond: 1.5 * capacity, timeout: timeout}
 		upstream.overload = newService(b, r, library.Upstream, "overload").serve(overload)
 		here.overload = newService(b, r, library.Here, "overload").serve(overload)
 	})

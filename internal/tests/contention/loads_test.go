@@ -59,7 +59,8 @@ func (s *service) share(n, goroutines int) pace {
 
 // arrivals are transactions that come at random, whether or not the earlier ones have ended.
 type arrivals struct {
-	burst     int // of them come at once, at the beginning
+	name      string // determines their times
+	burst     int    // of them come at once, at the beginning
 	perSecond float64
 	timeout   time.Duration
 }
@@ -71,7 +72,7 @@ type outcome struct {
 }
 
 func (s *service) serve(a arrivals) outcome {
-	rng := s.bubble.Rand("arrivals")
+	rng := s.bubble.Rand(a.name)
 	took := make([]time.Duration, arrivalSize)
 	var missed atomic.Int64
 	var running sync.WaitGroup

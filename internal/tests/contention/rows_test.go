@@ -109,7 +109,6 @@ var sample = []row{
 	with(busy),
 	with(own(3)),
 	with(work(25 * ms)),
-	with(level(concurrency.RepeatableReads)),
 }
 
 // chosen differ from the plain counter in few respects, so a failure points to its cause.
@@ -117,6 +116,7 @@ var chosen = []row{
 	with(),
 	with(goroutines(2)),
 	with(clients(4)),
+	with(level(concurrency.RepeatableReads)),
 	with(own(1)),
 	with(own(8)),
 	with(own(3), half),

@@ -63,7 +63,7 @@ func waitBeside(busy, other *service) time.Duration {
 		time.Sleep(time.Microsecond)
 		running.Go(func() {
 			for ctx.Err() == nil {
-				busy.transact(ctx, caller, 0)
+				busy.transact(ctx, caller, 1+caller)
 			}
 		})
 	}

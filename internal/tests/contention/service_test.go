@@ -46,12 +46,19 @@ func newService(b *virtual.Bubble, r row, lib library.Library, name string) *ser
 	return s
 }
 
+// numberKey is the key of a transaction's number in its context.
+type numberKey struct{}
+
 // intercept counts and delays the requests. A disk delays a commit before it takes effect.
 func (s *service) intercept(
 	ctx context.Context, method string, req, resp any, conn *grpc.ClientConn, send grpc.UnaryInvoker, opts ...grpc.CallOption,
 ) error {
-	number := s.requests.Add(1)
-	if s.server == lopsided && number%3 == 0 {
+	// Transactions that get their turns at one instant would draw their latencies in any order, so runs would differ.
+	number, _ := ctx.Value(numberKey{}).(int)
+	time.Sleep(time.Duration(1+number) * time.Nanosecond)
+
+	requests := s.requests.Add(1)
+	if s.server == lopsided && requests%3 == 0 {
 		defer time.Sleep(5 * s.roundTrip)
 	}
 	if txn, ok := req.(*pb.TxnRequest); ok && len(txn.Success) > 0 && txn.Success[0].GetRequestPut() != nil {
@@ -65,7 +72,7 @@ func (s *service) transact(ctx context.Context, caller, number int) bool {
 	_, err := s.library.Transact(s.conns[caller%len(s.conns)], func(stm library.STM) error {
 		s.apply(stm, number)
 		return nil
-	}, library.TxnOptions{Level: int(s.level), Ctx: ctx})
+	}, library.TxnOptions{Level: int(s.level), Ctx: context.WithValue(ctx, numberKey{}, number)})
 	if ctx.Err() == nil {
 		assert.NoError(s.bubble.T(), err)
 	}
