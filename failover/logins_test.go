@@ -100,14 +100,14 @@ func TestLogins_GetNoSpareAfterASlowOne(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
 		client := c.clientWith(nil, withPassword(t, c))
 		time.Sleep(tokenLife)
+		c.forget()
 		c.setAll(queued)
 		session, err := concurrency.NewSession(client)
 		require.NoError(t, err)
 		defer session.Close()
 
-		c.forget()
 		time.Sleep(2 * queueTime)
-		require.Equal(t, 1, c.count("Authenticate"), "for the stream of renewals")
+		require.Equal(t, 3, c.count("Authenticate"), "a login and its spare for the grant, and one for the stream of renewals")
 	})
 }
 
