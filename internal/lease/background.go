@@ -11,7 +11,7 @@ import (
 // background is the work that [Lease.Go] has started.
 type background struct {
 	running sync.WaitGroup
-	closed  bool            // no more work may start
+	refused bool            // no more work may start
 	ctx     context.Context // of the work; nil until it is needed
 	cancel  context.CancelFunc
 }
@@ -22,19 +22,20 @@ func (b *background) init() {
 	}
 }
 
-// Go runs work on a goroutine for which [Lease.Close] waits, and closes the channel when
-// work has returned. Once Close has stopped the work, it only closes the channel.
+// Go runs work on a goroutine, and closes the channel when work has returned. If the session is closed and refuses
+// work, it only closes the channel.
 //
-// The context of work is canceled only after Close, see [Lease.limitWork], or when the client is closed. Keys
-// that are left behind block others for as long as the lease lives.
+// The work outlives the session, because keys that are left behind block others for as long as the lease lives. Its
+// context is canceled only when the session is closed, as close.go describes, or when the client is closed.
 func (l *Lease) Go(work func(ctx context.Context)) <-chan struct{} {
 	done := make(chan struct{})
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.background.closed {
+	if l.background.refused {
 		close(done)
 		return done
 	}
+
 	l.background.init()
 	l.beginUseLocked()
 	l.background.running.Go(func() {
@@ -47,22 +48,32 @@ func (l *Lease) Go(work func(ctx context.Context)) <-chan struct{} {
 	return done
 }
 
-// limitWork decides what runs after Close, and reports whether it has canceled the work. Nothing runs if a revocation
-// deletes the keys, or if another client may continue with them, because a retry could then hit its ticket. Otherwise
-// the work goes on for a TTL at most, by which time the lease has expired, unless etcd was down.
-func (l *Lease) limitWork(revokes bool) (canceled bool) {
-	canceled = revokes || l.MayBeHandedOn()
+// refuseWork makes [Lease.Go] start no more work. What is running goes on.
+func (l *Lease) refuseWork() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.background.refused = true
+}
+
+// cancelWork is like refuseWork, but also cancels what is running.
+func (l *Lease) cancelWork() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.background.init()
-	if canceled {
-		l.background.closed = true
-		l.background.cancel()
-	} else {
-		time.AfterFunc(l.TTL(), l.background.cancel)
-	}
-	return canceled
+	l.background.refused = true
+	l.background.cancel()
 }
+
+// cancelWorkAfter lets work start and run for the duration d.
+func (l *Lease) cancelWorkAfter(d time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.background.init()
+	time.AfterFunc(d, l.background.cancel)
+}
+
+// awaitWork waits for the work that cancelWork has canceled.
+func (l *Lease) awaitWork() { l.background.running.Wait() }
 
 // BeginUse records a user of the lease: the open session, a call of a lock, or background work. While
 // there is one, closing the client ends the session at once.
@@ -76,7 +87,8 @@ func (l *Lease) BeginUse() {
 }
 
 func (l *Lease) beginUseLocked() {
-	if l.users++; l.users == 1 {
+	l.users++
+	if l.users == 1 {
 		l.detach = context.AfterFunc(l.Conn().Ctx(), func() { l.end(clientClosed) })
 	}
 }
@@ -85,7 +97,8 @@ func (l *Lease) beginUseLocked() {
 func (l *Lease) EndUse() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.users--; l.users == 0 {
+	l.users--
+	if l.users == 0 {
 		l.detach()
 		if l.idle != nil {
 			close(l.idle)

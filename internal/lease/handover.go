@@ -3,10 +3,16 @@ package lease
 import "context"
 
 // Disclose records that somebody else may know the lease: the program has asked for its ID, has provided
-// it, or has orphaned the session so that the lease lives on. That ends the work that Close has let go on.
+// it, or has orphaned the session so that the lease lives on.
 func (l *Lease) Disclose() {
-	if !l.disclosed.Swap(true) && l.Closed() {
-		l.limitWork(false) // decides again, now that the lease may be handed on
+	wasDisclosed := l.disclosed.Swap(true)
+	if wasDisclosed {
+		return
+	}
+
+	// CloseAndLetExpire has let the work go on only because nobody else knew the lease.
+	if l.Closed() {
+		l.cancelWork()
 	}
 }
 

@@ -1,0 +1,129 @@
+package lease
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	v3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/contexts"
+	"example.com/etcd/concurrency/internal/retry"
+)
+
+// This file has the ways in which its owner ends a session. Each of them cancels Ctx and stops the renewals. They
+// differ in what becomes of the calls of locks, of the background work that deletes the keys of such calls, and of
+// the lease with the keys that are left:
+//
+//	                   calls  background work   the lease
+//	Orphan             go on  goes on           expires, unless another client takes it over
+//	CloseAndRevoke     fail   is canceled       is revoked
+//	CloseAndLetExpire  fail   goes on a while   expires, unless another client takes it over
+//
+// Any of them may follow any other.
+
+// Orphan ends the session, but leaves its lease usable.
+func (l *Lease) Orphan() {
+	l.Disclose()
+	l.end(orphaned)
+	l.renewal.Wait()
+}
+
+// Close is for a program that closes its own session. It is [Lease.CloseAndRevoke], unless ctx or Config.Ctx is done
+// already. Then it is [Lease.CloseAndLetExpire], and returns the error of that context, as upstream does.
+func (l *Lease) Close(ctx context.Context, grace time.Duration) error {
+	if ctx.Err() == nil && l.parent.Err() == nil {
+		return l.CloseAndRevoke(ctx)
+	}
+
+	l.CloseAndLetExpire(grace)
+	if l.Revoked() {
+		return nil
+	}
+	return cmp.Or(ctx.Err(), l.parent.Err())
+}
+
+// CloseAndRevoke ends the session and all its work, and revokes the lease, which deletes its keys.
+//
+// ctx and Config.Ctx bound only the revocation. The rest is canceled and returns promptly, except for a hook that blocks.
+func (l *Lease) CloseAndRevoke(ctx context.Context) error {
+	defer l.trace.Wait() // so that no hook is called afterwards
+
+	// The calls that are about to fail would start cleanups, which the revocation makes needless.
+	l.refuseWork()
+	l.end(closed)
+	l.renewal.Wait()
+
+	l.cancelWork()
+	l.awaitWork()
+	l.keptWatch.Close()
+
+	// The holders have been told, so others may get their locks now.
+	return l.revokeUntilExpiry(ctx)
+}
+
+// CloseAndLetExpire ends the session without a revocation, so the keys of its holders stay until the lease expires.
+//
+// The keys of releases and failed calls should not block others for that long. It waits up to the grace period for
+// their deletion, in case the program is about to exit.
+func (l *Lease) CloseAndLetExpire(grace time.Duration) {
+	defer l.trace.Wait() // so that no hook is called afterwards
+
+	wasClosed := l.Closed()
+	l.end(closed)
+	l.renewal.Wait()
+	if !wasClosed {
+		l.awaitUnused(grace)
+	}
+
+	if l.MayBeHandedOn() {
+		// Another client may continue with the keys, and a deletion that is retried would take its lock away.
+		l.cancelWork()
+		l.awaitWork()
+	} else {
+		// After a TTL the lease has taken the keys with it, unless etcd was down.
+		l.cancelWorkAfter(l.TTL())
+	}
+	l.keptWatch.Close()
+}
+
+// Closed reports whether the lease can no longer be used because its owner has closed the session. It is false for
+// a lease that was lost before.
+func (l *Lease) Closed() bool { return context.Cause(l.lost) == closed.cause }
+
+// revokeUntilExpiry is [Lease.Revoke] with a time limit. If ctx or Config.Ctx is done first, it returns that error.
+func (l *Lease) revokeUntilExpiry(ctx context.Context) error {
+	// The limit is a second at least, because the server may keep the lease longer than the deadline suggests.
+	bound, cancel := context.WithTimeout(ctx, max(l.UntilExpiry(), time.Second))
+	defer cancel()
+	bound, stop := contexts.Join(bound, l.parent)
+	defer stop()
+
+	if err := l.Revoke(bound); err != nil {
+		return cmp.Or(ctx.Err(), l.parent.Err(), err)
+	}
+	return nil
+}
+
+// Revoke revokes the lease of a session that is closed already, unless the lease is known to be gone. It retries
+// until ctx is done or the client is closed, even if Config.Ctx is done.
+func (l *Lease) Revoke(ctx context.Context) error {
+	if l.revoked.Load() {
+		return nil
+	}
+
+	ctx = contexts.WithValuesOf(ctx, l.parent) // they may be the program's credentials
+	ctx, stop := contexts.Join(ctx, l.Conn().Ctx())
+	defer stop()
+	_, err := retry.Call(ctx, l.shared.Caller(l.FailoverTimeout(), l.trace), func(ctx context.Context) (*v3.LeaseRevokeResponse, error) {
+		return l.shared.Conn.Lease().Revoke(ctx, l.id)
+	})
+	if err != nil && !errors.Is(err, rpctypes.ErrLeaseNotFound) { // an earlier request may have revoked it
+		return err
+	}
+
+	l.revoked.Store(true)
+	return nil
+}
