@@ -21,8 +21,9 @@ import (
 //	Orphan             go on  goes on           expires, unless another client takes it over
 //	CloseAndRevoke     fail   is canceled       is revoked
 //	CloseAndLetExpire  fail   goes on a while   expires, unless another client takes it over
+//	Drain              fail   goes on           stays ours until CloseAndRevoke, which has to follow
 //
-// Any of them may follow any other.
+// A session may be ended more than once, as by a deferred Close.
 
 // Orphan ends the session, but leaves its lease usable.
 func (l *Lease) Orphan() {
@@ -89,8 +90,16 @@ func (l *Lease) CloseAndLetExpire(grace time.Duration) {
 	l.keptWatch.Close()
 }
 
-// Closed reports whether the lease can no longer be used because its owner has closed the session. It is false for
-// a lease that was lost before.
+// Drain ends the session, but leaves the keys of its holders in place while they stop their work. The owner calls
+// [Lease.CloseAndRevoke] afterwards. So no other client can take the lease over, even if it was disclosed, and releases
+// and failed calls go on deleting their keys.
+func (l *Lease) Drain() {
+	l.drained.Store(true) // first, because the calls that are about to fail ask MayBeHandedOn
+	l.end(closed)
+}
+
+// Closed reports whether the lease can no longer be used because its owner has closed or drained the session. It is
+// false for a lease that was lost before.
 func (l *Lease) Closed() bool { return context.Cause(l.lost) == closed.cause }
 
 // revokeUntilExpiry is [Lease.Revoke] with a time limit. If ctx or Config.Ctx is done first, it returns that error.

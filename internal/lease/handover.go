@@ -11,7 +11,7 @@ func (l *Lease) Disclose() {
 	}
 
 	// CloseAndLetExpire has let the work go on only because nobody else knew the lease.
-	if l.Closed() {
+	if l.Closed() && l.MayBeHandedOn() {
 		l.cancelWork()
 	}
 }
@@ -21,7 +21,12 @@ func (l *Lease) Disclosed() bool { return l.disclosed.Load() }
 
 // MayBeHandedOn reports whether another client may have taken the lease over. While the session is open, the
 // lease is its own.
-func (l *Lease) MayBeHandedOn() bool { return l.disclosed.Load() && l.ctx.Err() != nil }
+func (l *Lease) MayBeHandedOn() bool {
+	if !l.disclosed.Load() || l.ctx.Err() == nil {
+		return false
+	}
+	return !l.drained.Load() // read last, because Drain sets it before it ends the session
+}
 
 // UntilHandedOn returns a context that ends with ctx, and with the session if the lease may be handed on then.
 func (l *Lease) UntilHandedOn(ctx context.Context) (context.Context, context.CancelFunc) {

@@ -83,6 +83,18 @@ func TestLentSession_EndsAWaitAtTheSignal(t *testing.T) {
 	})
 }
 
+func TestLentSession_ResignsAfterTheSignalAlthoughItsLeaseIsKnown(t *testing.T) {
+	eachLender(t, func(t *testing.T, l lender) {
+		l.signal()
+		l.Sleep(time.Second)
+		l.leader.Session().Lease() // as for a log line
+
+		require.ErrorIs(t, l.leader.Resign(l.leader.Session().Ctx()), context.Canceled)
+		l.Sleep(time.Second)
+		require.False(t, l.rival.Running())
+	})
+}
+
 func TestLentSession_CloseWaitsOutTheMarginAfterTheDeadline(t *testing.T) {
 	eachLender(t, func(t *testing.T, l lender) {
 		s := l.leader.Session()

@@ -69,7 +69,7 @@ var accepted = []*limit{
 // leavesKnownLease reports whether the row closes its session without a revocation, although others may know the lease.
 func (r row) leavesKnownLease() bool {
 	revokesNothing := r.has(closeLate) || r.has(closeOwner) && r.before(r.signal(), closeOwner)
-	return r.owner == program && revokesNothing && (r.givenLease || r.has(orphan))
+	return r.owner == program && revokesNothing && (r.lease != undisclosed || r.has(orphan))
 }
 
 func TestAccepted_AreDocumented(t *testing.T) {

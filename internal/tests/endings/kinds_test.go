@@ -27,8 +27,18 @@ func (o owner) closers() []event {
 	return nil
 }
 
-// takesLease reports whether the owner accepts WithLease.
-func (o owner) takesLease() bool { return o == program || o == runLeader }
+// disclosures returns the ways in which the program can know the owner's lease before its call.
+func (o owner) disclosures() []disclosure {
+	switch o {
+	case program:
+		return []disclosure{givenLease, askedLease}
+	case runLeader:
+		return []disclosure{givenLease}
+	case lender:
+		return []disclosure{askedLease}
+	}
+	return nil
+}
 
 // A kind is a call that runs the work of a process while that holds its name.
 type kind struct {
@@ -53,11 +63,7 @@ var kinds = []*kind{
 		return p.locks.Do(ctx, p.name, func(ctx context.Context, _ *concurrency.Held) error { return p.work(ctx) })
 	}},
 	{name: "Election.Lead on Locks.Session", owner: lender, call: func(ctx context.Context, p *process) error {
-		session, err := p.locks.Session(ctx)
-		if err != nil {
-			return err
-		}
-		return concurrency.NewElection(session, p.name).Lead(ctx, "", p.work)
+		return concurrency.NewElection(p.session, p.name).Lead(ctx, "", p.work)
 	}},
 	{name: "LocalMutex.Do", owner: program, minor: true, call: func(ctx context.Context, p *process) error {
 		return concurrency.NewLocalMutex(p.session, p.name).Do(ctx, p.work)
@@ -79,11 +85,7 @@ var kinds = []*kind{
 		return p.workWhile(ctx, m.Ctx())
 	}},
 	{name: "Election.Campaign on Locks.Session", owner: lender, minor: true, keeps: true, call: func(ctx context.Context, p *process) error {
-		session, err := p.locks.Session(ctx)
-		if err != nil {
-			return err
-		}
-		e := concurrency.NewElection(session, p.name)
+		e := concurrency.NewElection(p.session, p.name)
 		if err := e.Campaign(ctx, ""); err != nil {
 			return err
 		}

@@ -21,7 +21,7 @@ type process struct {
 
 	client  *clientv3.Client
 	options []concurrency.SessionOption
-	session *concurrency.Session // if the program owns it
+	session *concurrency.Session // if the program owns or has borrowed it
 	locks   *concurrency.Locks   // if that is the owner
 	actions map[event]func()     // for each step
 }
@@ -76,7 +76,7 @@ func (p *process) open(b *virtual.Bubble) (err error) {
 	if p.has(cancelOption) {
 		p.options = append(p.options, concurrency.WithContext(p.contextUntil(b, cancelOption)))
 	}
-	if p.givenLease {
+	if p.lease == givenLease {
 		lease, err := p.client.Grant(context.Background(), int64(seconds))
 		if err != nil {
 			return err
@@ -96,8 +96,18 @@ func (p *process) open(b *virtual.Bubble) (err error) {
 		p.locks = concurrency.NewLocks(p.client, p.options...)
 		p.actions[closeOwner] = func() { p.locks.Close(context.Background()) }
 		p.actions[closeLate] = func() { p.locks.Close(done) }
+		if p.owner == lender {
+			p.session, err = p.locks.Session(context.Background())
+		}
 	}
-	return err
+	if err != nil {
+		return err
+	}
+
+	if p.lease == askedLease {
+		p.session.Lease()
+	}
+	return nil
 }
 
 // work runs until its context ends, and then takes a while to stop.

@@ -25,21 +25,30 @@ const (
 	waiting position = "waiting" // behind a holder that releases when all has settled
 )
 
+// A disclosure is how the program knows the ID of its lease, which it might pass on.
+type disclosure string
+
+const (
+	undisclosed disclosure = ""
+	givenLease  disclosure = "WithLease"
+	askedLease  disclosure = "Session.Lease"
+)
+
 // A row is one way for a process to end.
 type row struct {
 	*kind
-	position   position
-	etcd       condition
-	givenLease bool // the process has the option WithLease
-	steps      []event
-	pause      time.Duration // from the return of one step to the next
+	position position
+	etcd     condition
+	lease    disclosure
+	steps    []event
+	pause    time.Duration // from the return of one step to the next
 }
 
 // group describes all of the row but its order.
 func (r row) group() string {
 	group := fmt.Sprintf("%s, %s, %s", r.name, r.position, r.etcd)
-	if r.givenLease {
-		group += ", WithLease"
+	if r.lease != undisclosed {
+		group += ", " + string(r.lease)
 	}
 	return group
 }
@@ -80,7 +89,7 @@ func (r row) firstEnding() event {
 // plainest variant, and one in 24 of the rest. That depends only on the row itself, so a new kind or step leaves the
 // rest of the sample as it is.
 func (r row) inSample() bool {
-	plainPair := len(r.steps) == 2 && r.position == holding && r.etcd == present && !r.givenLease && r.pause > stopping
+	plainPair := len(r.steps) == 2 && r.position == holding && r.etcd == present && r.lease == undisclosed && r.pause > stopping
 	return len(r.steps) == 1 || plainPair || sha256.Sum256([]byte(r.String()))[0]%24 == 0
 }
 
@@ -114,7 +123,7 @@ func orders(steps, closers []event) (all [][]event) {
 	return all
 }
 
-// An order of that many steps is long. Most orders are, so they have fewer variants: one pause, and no WithLease.
+// An order of that many steps is long. Most orders are, so they have fewer variants: one pause, and no disclosure.
 const long = 4
 
 // variants returns the rows of one order.
@@ -124,8 +133,11 @@ func variants(k *kind, steps []event) (rows []row) {
 			for _, etcd := range []condition{present, away, stalled} {
 				r := row{kind: k, position: position, etcd: etcd, steps: steps, pause: pause}
 				rows = append(rows, r)
-				if k.owner.takesLease() && len(steps) < long {
-					r.givenLease = true
+				if len(steps) >= long {
+					continue
+				}
+				for _, lease := range k.owner.disclosures() {
+					r.lease = lease
 					rows = append(rows, r)
 				}
 			}
