@@ -29,7 +29,7 @@ func (a *attempt) join(ctx context.Context) (err error) {
 	switch {
 	case a.lease().AdoptedAt() != 0 && (err == ErrLocked || a.mayHideInherited(a.queue)):
 		a.search(ctx).wait(ctx, a.lease())
-	case a.txn.onlyIfFree && !a.queue.complete: // a try may have missed a leftover, see [waiter.setQueue]
+	case a.txn.onlyIfFree && !a.queue.complete: // a try may have missed a leftover, see [waiter.replanSearch]
 		a.searchLater()
 	}
 	return err
