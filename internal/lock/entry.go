@@ -36,8 +36,7 @@ type Progress struct {
 
 // NewEntry returns an entry for the queue of the name. It sends no request.
 func (s *Session) NewEntry(name string, rule Rule) *Entry {
-	p := newParticipant(s, name).withRule(rule)
-	p.sharing = sharesInGroup
+	p := newParticipant(s, name).withRule(rule).withSharing(sharesInGroup)
 	p, keys := p.reserveSuffix(true)
 	return &Entry{
 		attempt:  attempt{participant: p, txn: p.joinWithKeys(keys, s.identity)},
@@ -50,7 +49,7 @@ func (s *Session) Authorize(ctx context.Context, name string, rule Rule) error {
 	p := newParticipant(s, name).withRule(rule).withSuffix(0)
 	txn := p.lockJoin()
 	// etcd checks the permissions for all operations, even if they are not applied.
-	return p.send(ctx, p.call(txn.then(), rawclient.Guard{Key: txn.key, Rev: -1})).Err
+	return p.session.send(ctx, sharesNothing, p.call(txn.then(), rawclient.Guard{Key: txn.key, Rev: -1})).Err
 }
 
 // Progress returns how far the entry has got.
@@ -138,14 +137,14 @@ func (e *Entry) Release(ctx context.Context, next *Entry) (loss, err error) {
 	t := e.held.Ticket
 	e.watcher.stop(ErrLockReleased)
 	e.held.ended.Store(true)
-	e.withKey(t.Key, func(k *sharedKey) { k.discard(t.Rev) })
+	e.session.withKey(t.Key, func(k *sharedKey) { k.discard(t.Rev) })
 	trace := e.traceDeletion(t)
 	d := deletion{outcome: unconfirmed, pending: true} // in case the client panics
 	defer func() { e.finishRelease(ctx, d, trace) }()
 	if next != nil && next.joinInPlaceOf(ctx, &e.held) {
 		d = deletion{outcome: deleted}
 	} else {
-		d = e.deleteHeld(ctx, &e.held, afterWork)
+		d = e.deleteHeld(ctx, e.sharing, &e.held, afterWork)
 	}
 	if d.outcome == keyWasGone || d.outcome == leaseWasLost && e.lossCause() == lease.ErrLeaseGone {
 		ctx, cancel := context.WithTimeout(ctx, CleanupWait)
@@ -164,7 +163,7 @@ func (e *Entry) finishRelease(ctx context.Context, d deletion, trace *hooks.Dele
 	if d.pending {
 		e.continueCleanup(ctx, t, &cleanup{trace: trace, done: make(chan struct{})})
 	} else {
-		e.withKey(t.Key, func(k *sharedKey) { k.deleted(t.Rev) })
+		e.session.withKey(t.Key, func(k *sharedKey) { k.deleted(t.Rev) })
 	}
 	e.exit(t.Key, true, 0)
 	if !d.pending {
@@ -177,14 +176,14 @@ func (e *Entry) finishRelease(ctx context.Context, d deletion, trace *hooks.Dele
 func (e *Entry) joinInPlaceOf(ctx context.Context, former *heldTicket) (applied bool) {
 	// The key may exist even if the client panics, or if the request is refused because a proxy has repeated it.
 	e.queue.mine = Ticket{Key: e.txn.key}
-	version := e.keyVersion(e.txn.key)
-	r := e.sendDeletion(ctx, former.Ticket, &former.deletions, e.txn.then(), rawclient.Guard{Key: e.txn.key})
+	version := e.session.keyVersion(e.txn.key)
+	r := e.sendDeletion(ctx, e.sharing, former.Ticket, &former.deletions, e.txn.then(), rawclient.Guard{Key: e.txn.key})
 	e.expectLateJoins(r.Unanswered)
 	if r.Err != nil || r.Refused {
 		return false
 	}
 	e.queue = e.txn.afterPut(r.Header, r.Responses[1:])
-	switch v, _ := e.judgeJoin(e.queue.mine, true, version); {
+	switch v, _ := e.session.judgeJoin(e.queue.mine, true, version); {
 	case v == mustDelete:
 		e.cleanUp(e.queue.mine)
 	case v == keep && len(e.cleanUpLeftovers(ctx, e.queue.ahead)) == 0:

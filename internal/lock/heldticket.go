@@ -83,7 +83,7 @@ func (k *sharedKey) endStaleHolding() {
 // has already, if any, because a handle counts once. hold returns nil if the ticket has ended.
 func (c *lockCall) hold(current *ref) (r *ref) {
 	t := c.queue.mine
-	c.withKey(t.Key, func(k *sharedKey) {
+	c.session.withKey(t.Key, func(k *sharedKey) {
 		if !k.hold(t.Rev) {
 			return
 		}
@@ -108,8 +108,8 @@ func (c *lockCall) hold(current *ref) (r *ref) {
 
 // resume returns a ref for a resumed handle, which stands in for the one that has acquired t. It returns
 // nil if t has ended.
-func (p participant) resume(t Ticket) (r *ref) {
-	p.withKey(t.Key, func(k *sharedKey) {
+func (s *Session) resume(t Ticket) (r *ref) {
+	s.withKey(t.Key, func(k *sharedKey) {
 		if !k.resume(t.Rev) {
 			return
 		}
@@ -123,18 +123,18 @@ func (p participant) resume(t Ticket) (r *ref) {
 }
 
 // passOn gives the ref to the call with the trace.
-func (p participant) passOn(r *ref, trace *hooks.Acquisition) {
-	t := p.table()
+func (s *Session) passOn(r *ref, trace *hooks.Acquisition) {
+	t := s.mustTable()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	r.trace = trace
-	trace.Acquired(p.lease().Trace(), r.Rev)
+	trace.Acquired(s.MustLease().Trace(), r.Rev)
 }
 
 // dropRef removes the ref, or all refs of its ticket, and returns the trace to which the release is
 // reported. The verdict is keep if other refs are left.
-func (p participant) dropRef(r *ref, all bool) (trace *hooks.Acquisition, v verdict) {
-	p.withKey(r.Key, func(k *sharedKey) {
+func (s *Session) dropRef(r *ref, all bool) (trace *hooks.Acquisition, v verdict) {
+	s.withKey(r.Key, func(k *sharedKey) {
 		h := r.heldTicket
 		if r.shared {
 			r = cmp.Or(h.sharedRef(), r)
@@ -152,8 +152,8 @@ func (p participant) dropRef(r *ref, all bool) (trace *hooks.Acquisition, v verd
 }
 
 // markLost is called when a held ticket was found gone. The caller finds out why, and then calls traceLost.
-func (p participant) markLost(h *heldTicket) {
-	p.withKey(h.Key, func(k *sharedKey) {
+func (s *Session) markLost(h *heldTicket) {
+	s.withKey(h.Key, func(k *sharedKey) {
 		h.end()
 		if k.holding == h {
 			k.holding = nil
@@ -165,7 +165,7 @@ func (p participant) markLost(h *heldTicket) {
 // disown is markLost for a ticket that exists, but does not own the lock.
 func (p participant) disown(h *heldTicket) {
 	var v verdict
-	p.withKey(h.Key, func(k *sharedKey) {
+	p.session.withKey(h.Key, func(k *sharedKey) {
 		h.end()
 		if k.holding == h {
 			k.holding = nil
@@ -177,23 +177,23 @@ func (p participant) disown(h *heldTicket) {
 	}
 }
 
-func (p participant) traceLost(h *heldTicket, cause error) {
-	t := p.table()
+func (s *Session) traceLost(h *heldTicket, cause error) {
+	t := s.mustTable()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	h.traceLost(cause)
 }
 
 // wasReleased reports whether a handle has released t, or a later ticket of its key.
-func (p participant) wasReleased(t Ticket) (released bool) {
-	p.withKey(t.Key, func(k *sharedKey) { released = k.released != nil && t.Rev <= k.released.Rev })
+func (s *Session) wasReleased(t Ticket) (released bool) {
+	s.withKey(t.Key, func(k *sharedKey) { released = k.released != nil && t.Rev <= k.released.Rev })
 	return released
 }
 
 // deletionsOf returns the counter for the requests that delete t, see [participant.wasLost].
-func (p participant) deletionsOf(t Ticket) *atomic.Int64 {
+func (s *Session) deletionsOf(t Ticket) *atomic.Int64 {
 	n := new(atomic.Int64)
-	p.withKey(t.Key, func(k *sharedKey) {
+	s.withKey(t.Key, func(k *sharedKey) {
 		if k.released != nil && k.released.Ticket == t {
 			n = &k.released.deletions
 		}

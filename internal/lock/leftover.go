@@ -18,7 +18,7 @@ import (
 // false if that session is not ours.
 func (p participant) creatorOrHeir(t Ticket) (_ participant, ok bool) {
 	if creator := p.session.creatorOf(t.Key); creator != nil {
-		return participant{session: creator, prefix: p.prefix}, true
+		return participant{session: creator, queues: p.firstQueue()}, true
 	}
 	return p.singleKey(), p.isOfLease(t)
 }
@@ -78,7 +78,7 @@ func (p participant) leaseRanges() (ranges []keyRange) {
 func (p participant) judge(ctx context.Context, t Ticket) (decider participant, v verdict) {
 	decider, ok := p.creatorOrHeir(t)
 	if ok && !slices.Contains(p.ownKeys(), t.Key) && !p.table().usedByPeer(t.Key) && !p.isLookalike(ctx, t) {
-		decider.withKey(t.Key, func(k *sharedKey) { v = k.seenInQueue(t.Rev) })
+		decider.session.withKey(t.Key, func(k *sharedKey) { v = k.seenInQueue(t.Rev) })
 	}
 	return decider, v
 }
@@ -106,7 +106,7 @@ func (p participant) deleteLeftovers(ctx context.Context, tickets []Ticket) (del
 			continue
 		}
 		p.cleanUpLeftovers(ctx, tickets[i+1:])
-		if d := p.singleKey().deleteNow(ctx, decider, t, v); d.pending {
+		if d := p.singleKey().deleteNow(ctx, sharesNothing, decider, t, v); d.pending {
 			return false, cmp.Or(d.err, lease.ErrSessionExpired)
 		}
 		return true, nil
@@ -121,9 +121,9 @@ func (p participant) deleteAfterFailure(ctx context.Context) error {
 		return err
 	}
 	var v verdict
-	p.withKey(t.Key, func(k *sharedKey) { v = k.seenAfterFailure(t.Rev) })
+	p.session.withKey(t.Key, func(k *sharedKey) { v = k.seenAfterFailure(t.Rev) })
 	if v == keep {
 		return nil
 	}
-	return p.deleteNow(ctx, p, t, v).err
+	return p.deleteNow(ctx, p.sharing, p, t, v).err
 }

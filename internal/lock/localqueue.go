@@ -127,7 +127,7 @@ func (q *localQueues) finish(ctx context.Context, c *localCall) (held *ref, ende
 	next := waiting[0]
 	next.held, next.owner, next.since, next.seq, next.passedOn = held, c.owner, c.since, c.seq+1, true
 	c.reported = c.trace.Released(ctx, nil)
-	c.passOn(held, next.trace)
+	c.session.passOn(held, next.trace)
 	q.next(c)
 	return nil, true
 }

@@ -55,7 +55,7 @@ func (c *lockCall) run(ctx context.Context, take func() error) (err error) {
 func (c *lockCall) waits() bool { return !c.txn.onlyIfFree }
 
 // begin makes the call a user of its key, until finish.
-func (c *lockCall) begin() { c.withKey(c.txn.key, func(k *sharedKey) { k.enter(c.waits()) }) }
+func (c *lockCall) begin() { c.session.withKey(c.txn.key, func(k *sharedKey) { k.enter(c.waits()) }) }
 
 // finish ends the call. After a failure it waits a moment for the cleanups.
 func (c *lockCall) finish(err error) {
@@ -99,11 +99,11 @@ func (c *lockCall) wait(ctx context.Context) (err error) {
 // beginWait calls [ownKey.waitWith], and returns the revision of the call's ticket.
 func (c *lockCall) beginWait() (rev int64) {
 	t := c.queue.mine
-	c.withKey(t.Key, func(k *sharedKey) { k.waitWith(t.Rev) })
+	c.session.withKey(t.Key, func(k *sharedKey) { k.waitWith(t.Rev) })
 	return t.Rev
 }
 
 // mustJoinAgain reports whether the call has failed only because another handle has released its ticket.
 func (c *lockCall) mustJoinAgain(err error) bool {
-	return err == errTicketEnded || err == lease.ErrSessionExpired && c.lease().Err() == nil && c.wasReleased(c.queue.mine)
+	return err == errTicketEnded || err == lease.ErrSessionExpired && c.lease().Err() == nil && c.session.wasReleased(c.queue.mine)
 }

@@ -83,7 +83,7 @@ func (w *lossWatcher) watch(rev int64) {
 func (w *lossWatcher) watchEnded(ctx context.Context, deleted bool) {
 	p, h := w.participant, w.held
 	if !deleted {
-		read, _, err := p.read(ctx, p.ownRanges(h.Key), 0)
+		read, _, err := p.session.read(ctx, p.ownRanges(h.Key), 0)
 		if err != nil {
 			w.ctx.Cancel(err) // a process that may not read its key can't know whether it owns
 			return
@@ -91,8 +91,8 @@ func (w *lossWatcher) watchEnded(ctx context.Context, deleted bool) {
 		deleted = !p.inAllQueues(h.Ticket, read)
 	}
 	if deleted && !h.ended.Load() {
-		p.markLost(h)
+		p.session.markLost(h)
 		w.check()
-		p.traceLost(h, p.verifiedLossCause(ctx))
+		p.session.traceLost(h, p.verifiedLossCause(ctx))
 	}
 }

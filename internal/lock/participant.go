@@ -16,16 +16,15 @@ import (
 // has to own in all of them at once.
 type participant struct {
 	session *Session
-	prefix  string
-	more    *[]string // prefixes of further queues; a pointer, so that a Mutex is comparable, as upstream's is
+	queues
 	rule    Rule
-	suffix  string // of its key
-	sharing sharing
+	suffix  string  // of its key
+	sharing sharing // of its ordinary joins and releases
 }
 
 // newParticipant adds one "/" to the name, as upstream's package does.
 func newParticipant(s *Session, name string) participant {
-	return participant{session: s, prefix: name + "/"}
+	return participant{session: s, queues: queues{prefix: name + "/"}}
 }
 
 func (p participant) withRule(r Rule) participant {
@@ -33,9 +32,14 @@ func (p participant) withRule(r Rule) participant {
 	return p
 }
 
+func (p participant) withSharing(s sharing) participant {
+	p.sharing = s
+	return p
+}
+
 // singleKey returns a participant for requests about one key, whoever has put it.
 func (p participant) singleKey() participant {
-	return participant{session: p.session, prefix: p.prefix}
+	return participant{session: p.session, queues: p.firstQueue()}
 }
 
 // mustInit panics for the participant of a zero handle.
@@ -47,19 +51,7 @@ func (p participant) mustInit() {
 
 func (p participant) lease() *lease.Lease { return p.session.MustLease() }
 
-func (p participant) table() *keyTable {
-	p.session.MustLease()
-	return p.session.table
-}
-
-// prefixes returns the prefixes of all queues of the participant.
-func (p participant) prefixes() []string {
-	all := []string{p.prefix}
-	if p.more != nil {
-		all = append(all, *p.more...)
-	}
-	return all
-}
+func (p participant) table() *keyTable { return p.session.mustTable() }
 
 // key returns the participant's key. Without a suffix it is the same as in upstream's
 // package, so that processes with either package exclude each other.
@@ -77,26 +69,6 @@ func (p participant) mayHaveKey(key string) bool {
 
 // ownKeys returns the participant's keys in all its queues.
 func (p participant) ownKeys() []string { return p.keys(p.key()) }
-
-// keys takes a key in the participant's first queue, and returns it with its counterparts in the others.
-func (p participant) keys(key string) []string {
-	all := []string{key}
-	if p.more == nil {
-		return all
-	}
-	for _, prefix := range *p.more {
-		all = append(all, prefix+strings.TrimPrefix(key, p.prefix)) // the rest is the same in all queues
-	}
-	return all
-}
-
-// tickets is keys for a ticket. One transaction puts all the keys, so they have the same revision.
-func (p participant) tickets(t Ticket) (all []Ticket) {
-	for _, key := range p.keys(t.Key) {
-		all = append(all, Ticket{key, t.Rev})
-	}
-	return all
-}
 
 // neverOwner returns a comparison that is false, for a handle that owns nothing. It needs a key,
 // because the server rejects a transaction that compares an empty one.

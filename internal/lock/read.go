@@ -11,14 +11,6 @@ import (
 	"example.com/etcd/concurrency/internal/lease"
 )
 
-// ownRanges is keys in the form that read takes.
-func (p participant) ownRanges(key string) (ranges []keyRange) {
-	for _, key := range p.keys(key) {
-		ranges = append(ranges, keyRange{from: key})
-	}
-	return ranges
-}
-
 // relevant returns what has to be read to know what blocks the participant. own are its keys, if
 // they exist.
 func (p participant) relevant(own []string) (ranges []keyRange) {
@@ -51,7 +43,7 @@ func (p participant) readAhead(ctx context.Context, mine Ticket) (snapshot, erro
 	if !p.rule.includesOwnKey() {
 		ranges = append(ranges, p.ownRanges(mine.Key)...)
 	}
-	read, header, err := p.read(ctx, ranges, mine.Rev)
+	read, header, err := p.session.read(ctx, ranges, mine.Rev)
 	if err != nil {
 		return s, err
 	}
@@ -66,8 +58,8 @@ func (p participant) readAhead(ctx context.Context, mine Ticket) (snapshot, erro
 
 // read reads the ranges at one revision, without tickets newer than upTo, if that is not 0. The
 // read is linearizable.
-func (p participant) read(ctx context.Context, ranges []keyRange, upTo int64) ([][]*mvccpb.KeyValue, *pb.ResponseHeader, error) {
-	r, err := lease.Do(ctx, p.lease(), p.reader(ranges, upTo))
+func (s *Session) read(ctx context.Context, ranges []keyRange, upTo int64) ([][]*mvccpb.KeyValue, *pb.ResponseHeader, error) {
+	r, err := lease.Do(ctx, s.MustLease(), s.reader(ranges, upTo))
 	return r.keys, r.header, err
 }
 
@@ -77,10 +69,10 @@ type reading struct {
 	header *pb.ResponseHeader
 }
 
-// reader returns a function that sends one request for [participant.read].
-func (p participant) reader(ranges []keyRange, upTo int64) func(context.Context) (reading, error) {
+// reader returns a function that sends one request for [Session.read].
+func (s *Session) reader(ranges []keyRange, upTo int64) func(context.Context) (reading, error) {
 	return func(ctx context.Context) (reading, error) {
-		kv := p.lease().Conn().KV()
+		kv := s.MustLease().Conn().KV()
 		if len(ranges) == 1 {
 			resp, err := kv.Get(ctx, ranges[0].from, ranges[0].upTo(upTo)...)
 			if err != nil {
@@ -96,19 +88,8 @@ func (p participant) reader(ranges []keyRange, upTo int64) func(context.Context)
 	}
 }
 
-// inAllQueues reports whether the keys that were read include the ticket in each of its queues.
-func (p participant) inAllQueues(t Ticket, read [][]*mvccpb.KeyValue) bool {
-	kvs := slices.Concat(read...)
-	for _, t := range p.tickets(t) {
-		if !t.among(kvs) {
-			return false
-		}
-	}
-	return true
-}
-
 // find returns the ticket with the key, or none. It also finds one that is gone from some of its queues.
 func (p participant) find(ctx context.Context, key string) (Ticket, error) {
-	read, _, err := p.read(ctx, p.ownRanges(key), 0)
+	read, _, err := p.session.read(ctx, p.ownRanges(key), 0)
 	return ticketIn(key, slices.Concat(read...)), err
 }

@@ -22,7 +22,7 @@ func (p participant) search(ctx context.Context) (all cleanups) {
 	}
 	// A server limits the operations in a request. It has accepted the join, which has two for each queue.
 	for some := range slices.Chunk(ranges, max(3, 2*len(p.prefixes()))) {
-		read, _, _ := p.read(ctx, some, 0) // after an error, the next call searches again
+		read, _, _ := p.session.read(ctx, some, 0) // after an error, the next call searches again
 		all = append(all, p.cleanUpLeftovers(ctx, ticketsOf(slices.Concat(read...)))...)
 	}
 	return all

@@ -40,6 +40,12 @@ func (s *Session) MustLease() *lease.Lease {
 	return s.lease
 }
 
+// mustTable panics as MustLease does.
+func (s *Session) mustTable() *keyTable {
+	s.MustLease()
+	return s.table
+}
+
 // Enter puts the session's key below the name, as for a lock, but calls wait instead of waiting to own
 // it. The key is deleted if wait fails, and otherwise when leave is called.
 func (s *Session) Enter(ctx context.Context, name string, wait func(Ticket) error) (leave func(context.Context) error, err error) {

@@ -11,7 +11,8 @@ import (
 	"example.com/etcd/concurrency/internal/weakmap"
 )
 
-// sharing says with whom a participant shares its requests.
+// sharing says with whom a join or a deletion may share a request. Whoever sends one passes it as the
+// argument via. That is the sharing of the participant, unless there is a reason for another.
 type sharing int
 
 const (
@@ -23,13 +24,13 @@ const (
 	sharesUnseen
 )
 
-// batcher returns the batcher for a request of the participant, or nil if that has to go alone.
-func (p participant) batcher() *batch.Batcher {
+// batcher returns the batcher for a request, or nil if that has to go alone.
+func (s *Session) batcher(via sharing) *batch.Batcher {
 	switch {
-	case p.sharing == sharesInGroup:
-		return &p.session.group.batcher
-	case p.sharing == sharesUnseen && p.lease().Conn().Unseen():
-		return p.session.mutexes
+	case via == sharesInGroup:
+		return &s.group.batcher
+	case via == sharesUnseen && s.MustLease().Conn().Unseen():
+		return s.mutexes
 	}
 	return nil
 }
@@ -44,8 +45,8 @@ func (p participant) call(ops []rawclient.Op, guards ...rawclient.Guard) batch.C
 }
 
 // send sends the call, together with others if it may.
-func (p participant) send(ctx context.Context, call batch.Call) batch.Result {
-	if b := p.batcher(); b != nil {
+func (s *Session) send(ctx context.Context, via sharing, call batch.Call) batch.Result {
+	if b := s.batcher(via); b != nil {
 		return b.Do(ctx, call)
 	}
 	return batch.Alone(ctx, call)
@@ -57,10 +58,10 @@ const minFreeOnAdopted = 8
 
 // mayFindKey reports whether the key of a Mutex is likely to exist already. Such a join goes alone, because its
 // guard would be false, and that costs all calls of a batch two more round trips.
-func (p participant) mayFindKey(key string) (likely bool) {
-	u := &p.session.group.uncontended
-	p.withKey(key, func(k *sharedKey) { likely = k.users > 1 || k.ticket != 0 || len(k.deleting) > 0 })
-	return likely || p.lease().AdoptedAt() != 0 && !u.short.Load() && u.n.Load() < minFreeOnAdopted
+func (s *Session) mayFindKey(key string) (likely bool) {
+	u := &s.group.uncontended
+	s.withKey(key, func(k *sharedKey) { likely = k.users > 1 || k.ticket != 0 || len(k.deleting) > 0 })
+	return likely || s.MustLease().AdoptedAt() != 0 && !u.short.Load() && u.n.Load() < minFreeOnAdopted
 }
 
 // mutexBatchers has the batcher for the Mutexes of each client, for as long as a session refers to it.
