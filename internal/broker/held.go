@@ -33,7 +33,9 @@ func (h *Held) Release(ctx context.Context) error {
 	h.once.Do(func() {
 		defer h.place.session.unuse() // after the hooks, for which Close waits
 		released, loss := h.release(ctx)
-		if h.trace.Await(released); loss == lock.ErrKeyDeleted {
+		h.trace.Await(released)
+
+		if loss == lock.ErrKeyDeleted {
 			loss = errKeyDeleted
 		}
 		if loss != nil {
@@ -46,40 +48,45 @@ func (h *Held) Release(ctx context.Context) error {
 // release deletes the ticket and lets the next call in. It returns the event that reports the
 // release, or the cause for which the lock was lost.
 func (h *Held) release(ctx context.Context) (released *hooks.Pending, loss error) {
-	b, s := h.broker, h.place.session
 	h.trace.Unblock()
-	if loss = context.Cause(h.Ctx()); errors.Is(loss, ErrClosed) { // Close cancels the work, but the lock is still held
-		loss = context.Cause(s.Lease().Ctx())
-	}
+	earlierLoss := h.knownLoss() // first, because the cancellation gives the context a cause too
 	h.Ctx().Cancel(lock.ErrLockReleased)
 
-	var successor *place
-	handOver := loss == nil && ctx.Err() == nil && !contexts.HasMetadata(ctx)
-	b.update(h.scheduler, func() { successor = h.scheduler.beginRelease(&h.call, handOver) })
-	if successor != nil {
-		s.use()
-		successor.session, successor.entry = s, s.NewEntry(h.name, h.Rule)
-	}
+	// A hand-over joins for the next call with ctx, so ctx must be live and carry no credentials.
+	handOver := earlierLoss == nil && ctx.Err() == nil && !contexts.HasMetadata(ctx)
+	successor := h.beginRelease(handOver)
 
 	wait, cancel := context.WithTimeout(ctx, responseWait)
 	defer cancel()
-	var found, err error
-	if deadline, _ := wait.Deadline(); b.latency.bound() < time.Until(deadline) {
-		defer h.endRelease(successor)
-		found, err = h.deleteTicket(wait, successor)
-	} else {
-		reported := make(chan struct{})
-		defer close(reported)
-		found, err = h.deleteSlowly(wait, successor, reported)
+	r := releaseCall{held: h, ctx: ctx, wait: wait, successor: successor, earlierLoss: earlierLoss}
+
+	deadline, _ := wait.Deadline()
+	if h.broker.latency.bound() < time.Until(deadline) {
+		return r.runInline()
 	}
-	if loss = cmp.Or(found, loss); loss != nil {
-		h.trace.Lost(loss)
-		return nil, loss
+	return r.runDetached()
+}
+
+// knownLoss returns the cause for which the lock was lost during the work, or nil.
+func (h *Held) knownLoss() error {
+	cause := context.Cause(h.Ctx())
+	if errors.Is(cause, ErrClosed) { // Close cancels the work, but the lock is held while the session lives
+		return context.Cause(h.place.session.Lease().Ctx())
 	}
-	if err != nil && wait.Err() != nil {
-		err = cmp.Or(ctx.Err(), retry.ErrNoAnswer)
+	return cause
+}
+
+// beginRelease tells the scheduler that the work has ended. It returns the place for which the
+// deletion has to join, or nil. [Held.endRelease] must follow, even after a panic.
+func (h *Held) beginRelease(handOver bool) (successor *place) {
+	s := h.place.session
+	h.broker.update(h.scheduler, func() { successor = h.scheduler.beginRelease(&h.call, handOver) })
+	if successor != nil {
+		s.use()
+		successor.session = s
+		successor.entry = s.NewEntry(h.name, h.Rule)
 	}
-	return h.trace.Released(ctx, err), nil
+	return successor
 }
 
 // endRelease lets the next call in. The release is reported first, or a trace would show two holders.
@@ -93,46 +100,96 @@ func (h *Held) endRelease(successor *place) {
 	})
 }
 
-// deleteTicket deletes the ticket, and joins with the successor if that is not nil. If ctx is done
-// first, a cleanup takes over. See [lock.Entry.Release] for the results.
-func (h *Held) deleteTicket(ctx context.Context, successor *place) (loss, err error) {
-	var next *lock.Entry
-	if successor != nil {
-		next = successor.entry
-	}
-	return h.place.entry.Release(ctx, next)
+// A releaseCall is a release that has begun. Both ways to run it take the same steps in the same order:
+// they delete the ticket, report to the trace, and call [Held.endRelease].
+type releaseCall struct {
+	held        *Held
+	ctx         context.Context // the caller's
+	wait        context.Context // is done when the caller stops waiting for the response
+	successor   *place          // joins in the request that deletes the ticket; may be nil
+	earlierLoss error           // why the lock was lost before the release, if it was
 }
 
-// deleteSlowly is deleteTicket for a server that may need longer than the caller waits. When ctx is
-// done, the request stays in flight until it counts as stuck. Canceling it would gain nothing, because
-// the server would carry out both it and its repetition. It calls endRelease when the request has ended
-// and reported is closed.
-func (h *Held) deleteSlowly(ctx context.Context, successor *place, reported <-chan struct{}) (loss, err error) {
-	type result struct{ loss, err error }
-	done, s := make(chan result), h.place.session
+// A deletion is the outcome of the request that deletes a ticket. The zero value is a success.
+type deletion struct {
+	loss    error // why the ticket was gone already, if a server has reported that
+	failure error // why the deletion is not confirmed
+}
+
+// runInline sends the request on the caller's goroutine. It is for a server that is expected to
+// respond while the caller waits.
+func (r releaseCall) runInline() (released *hooks.Pending, loss error) {
+	defer r.held.endRelease(r.successor)
+	return r.report(r.deleteTicket(r.wait))
+}
+
+// runDetached leaves the request to a goroutine that can outlive the call. It is for a server that may
+// need longer than the caller waits.
+func (r releaseCall) runDetached() (released *hooks.Pending, loss error) {
+	outcome := make(chan deletion) // unbuffered, so that the sender knows whether a panic was received
+	reported := make(chan struct{})
+	defer close(reported)
+
+	s := r.held.place.session
 	s.use()
 	go func() {
 		defer s.unuse()
-		request, cancel := context.WithTimeout(context.WithoutCancel(ctx), h.broker.latency.timeout())
-		defer cancel()
-		var r result
-		r.err = catchPanic(func() (err error) {
-			r.loss, err = h.deleteTicket(request, successor)
-			return err
-		})
-		select {
-		case done <- r:
-		case <-ctx.Done():
-			repanic(r.err) // no call is left to receive it
-		}
-		<-reported
-		h.endRelease(successor)
+		r.deleteDetached(outcome, reported)
 	}()
+
 	select {
-	case r := <-done:
-		repanic(r.err)
-		return r.loss, r.err
-	case <-ctx.Done():
-		return nil, ctx.Err()
+	case d := <-outcome:
+		repanic(d.failure)
+		return r.report(d)
+	case <-r.wait.Done():
+		return r.report(deletion{failure: r.wait.Err()})
 	}
+}
+
+// deleteDetached deletes the ticket, offers the outcome to the caller, and ends the release.
+func (r releaseCall) deleteDetached(outcome chan<- deletion, reported <-chan struct{}) {
+	// The request stays in flight until it counts as stuck. Canceling it earlier would gain nothing,
+	// because the server would carry out both it and its repetition.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.wait), r.held.broker.latency.timeout())
+	defer cancel()
+
+	var d deletion
+	d.failure = catchPanic(func() error {
+		d = r.deleteTicket(ctx)
+		return d.failure
+	})
+	select {
+	case outcome <- d:
+	case <-r.wait.Done():
+		repanic(d.failure) // no call is left to receive it
+	}
+
+	<-reported
+	r.held.endRelease(r.successor)
+}
+
+// deleteTicket deletes the ticket, and joins for the successor. If ctx is done first, a cleanup takes over.
+func (r releaseCall) deleteTicket(ctx context.Context) deletion {
+	var next *lock.Entry
+	if r.successor != nil {
+		next = r.successor.entry
+	}
+	loss, err := r.held.place.entry.Release(ctx, next)
+	return deletion{loss: loss, failure: err}
+}
+
+// report tells the trace how the hold has ended, and returns the results of [Held.release].
+func (r releaseCall) report(d deletion) (released *hooks.Pending, loss error) {
+	loss = cmp.Or(d.loss, r.earlierLoss)
+	if loss != nil {
+		r.held.trace.Lost(loss)
+		return nil, loss
+	}
+
+	failure := d.failure
+	if failure != nil && r.wait.Err() != nil {
+		// The end of responseWait must not look like a deadline of the caller.
+		failure = cmp.Or(r.ctx.Err(), retry.ErrNoAnswer)
+	}
+	return r.held.trace.Released(r.ctx, failure), nil
 }
