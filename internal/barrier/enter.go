@@ -1,0 +1,146 @@
+package barrier
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	v3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/lease"
+	"example.com/etcd/concurrency/internal/lock"
+	"example.com/etcd/concurrency/internal/txn"
+)
+
+// Enter puts the ticket of the participant, and waits until it is inside.
+func (d *Double) Enter(ctx context.Context) error {
+	if err := d.session.MustLease().Check(); err != nil {
+		return lease.AsExpired(err)
+	}
+
+	r := &round{}
+	joined := d.join(r)
+	if !joined {
+		return lock.ErrHeld
+	}
+	entered := false
+	defer func() {
+		if !entered {
+			d.quit(r)
+		}
+	}()
+
+	var last int64
+	leave, err := d.session.Enter(ctx, d.prefix+"waiters", func(mine lock.Ticket) (err error) {
+		last, err = d.untilInside(ctx, mine)
+		return err
+	})
+	if err != nil {
+		return lease.AsExpired(err)
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	r.leave = leave
+	r.last = last
+	entered = true
+	return nil
+}
+
+// untilInside waits until the participant with the ticket is inside. It returns the last ticket of
+// the round.
+func (d *Double) untilInside(ctx context.Context, mine lock.Ticket) (last int64, err error) {
+	if d.large() && d.cameEarly(ctx, mine) {
+		return d.untilOpened(ctx, mine)
+	}
+	for {
+		var conditions []v3.Cmp
+		err = d.read(ctx, func(stm *txn.Attempt) (err error) {
+			last, conditions, err = d.position(stm, mine)
+			return err
+		})
+		if err == errOccupied {
+			if err := d.untilDeparted(ctx, last, mine); err != nil {
+				return 0, err
+			}
+			continue
+		}
+		if err != nil || last >= mine.Rev {
+			return last, err
+		}
+		if conditions == nil {
+			return d.untilOpened(ctx, mine)
+		}
+		opened, err := d.open(ctx, mine, conditions)
+		if err != nil || opened {
+			return mine.Rev, err
+		}
+	}
+}
+
+// cameEarly reports whether the ticket is known to be before the n-th, without reading the others.
+// After an error, such as a compacted revision, [Double.position] finds out.
+func (d *Double) cameEarly(ctx context.Context, mine lock.Ticket) bool {
+	resp, err := d.readTickets(ctx, v3.WithRev(mine.Rev), v3.WithCountOnly())
+	return err == nil && resp.Count < int64(d.n)
+}
+
+// errOccupied is how position asks its caller to wait for the end of the round in a large barrier.
+var errOccupied = errors.New("concurrency: the barrier is occupied")
+
+// position returns the last ticket of the latest round. If this participant has to begin the next
+// round, because it is the n-th and the barrier is empty, position also returns the conditions
+// under which it may: no other round has begun, and the first n participants still exist, this one
+// first.
+//
+// A participant behind the n-th, or an n-th while others are inside, blocks until that changes. A
+// participant before the n-th stays there, because new participants are behind it. So it only has
+// to wait until the n-th has begun the round.
+func (d *Double) position(stm *txn.Attempt, mine lock.Ticket) (last int64, conditions []v3.Cmp, err error) {
+	tickets, last := d.tickets(stm)
+	ahead := slices.Index(tickets, mine)
+	switch {
+	case ahead < 0:
+		return 0, nil, lease.ErrSessionExpired
+	case mine.Rev <= last || ahead < d.n-1:
+		return last, nil, nil
+	case ahead == d.n-1 && tickets[0].Rev > last:
+		conditions = []v3.Cmp{v3.Compare(v3.ModRevision(d.ready()), "=", stm.Rev(d.ready()))}
+		for _, t := range slices.Backward(tickets[:d.n]) {
+			conditions = append(conditions, t.Exists())
+		}
+		return last, conditions, nil
+	case d.large() && tickets[0].Rev <= last:
+		return last, nil, errOccupied
+	}
+	stm.Retry()
+	return 0, nil, nil
+}
+
+// open begins a round whose last ticket is mine, if the conditions are true.
+func (d *Double) open(ctx context.Context, mine lock.Ticket, conditions []v3.Cmp) (opened bool, err error) {
+	put := v3.OpPut(d.ready(), strconv.FormatInt(mine.Rev, 10))
+	opened, err = d.writeIf(ctx, conditions, put)
+	if errors.Is(err, rpctypes.ErrTooManyOps) {
+		// A participant that has given up since then counts as one that died inside.
+		opened, err = d.writeIf(ctx, conditions[:2], put)
+	}
+	return opened, err
+}
+
+// untilOpened waits until somebody else has begun a round that includes the ticket. It watches no other
+// ticket, so that a new participant does not wake up all others.
+func (d *Double) untilOpened(ctx context.Context, mine lock.Ticket) (last int64, err error) {
+	err = d.read(ctx, func(stm *txn.Attempt) error {
+		if !ticketExists(stm, mine) {
+			return lease.ErrSessionExpired
+		}
+		last = lastTicket(stm.Entry(d.ready()))
+		if last < mine.Rev {
+			stm.Retry()
+		}
+		return nil
+	}, mine.Key, d.ready())
+	return last, err
+}
