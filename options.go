@@ -1,0 +1,11 @@
+package concurrency
+
+// applyOptions applies the options given to the exported function with that name.
+func applyOptions[O any, F ~func(*O)](name string, o *O, options []F) {
+	for _, option := range options {
+		if option == nil {
+			panic("concurrency: " + name + ": nil option")
+		}
+		option(o)
+	}
+}
