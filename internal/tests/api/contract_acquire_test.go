@@ -23,7 +23,7 @@ import (
 )
 
 // This file is the contract that all kinds of lock share: acquiring, waiting and releasing. It
-// continues in ownership_test.go for contexts, do_test.go for Do and fencing_test.go for guards.
+// continues in contract_ctx_test.go, contract_do_test.go and the other files of this area.
 
 func TestAcquire_FreeLock(t *testing.T) {
 	t.Parallel()
