@@ -2,14 +2,17 @@ package api_test
 
 import (
 	"context"
+	"maps"
 	"strconv"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 // A process is killed, and its successor takes the same lock with the same lease.
@@ -37,5 +40,66 @@ func TestInheritedKeys_ThatBlockOnlyOthers(t *testing.T) {
 		require.NoError(t, successor.take(ctx))
 		require.NoError(t, successor.giveBack(ctx))
 		require.Empty(t, etcdtest.Keys(t, l.outside, l.name))
+	})
+}
+
+// A process that continues with the lease of its former self finds the keys of that. It takes them over or deletes
+// them, because nobody else would.
+func TestInheritedKeys_DoNotBlockTheirHeir(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, _ := remote(b)
+		ctx := t.Context()
+		former := session(t, c, concurrency.WithTTL(6))
+		type locks map[string]func(context.Context) error
+		locksOf := func(s *concurrency.Session) (all locks, others locks) {
+			rw, write := concurrency.NewRWMutex(s, "read"), concurrency.NewRWMutex(s, "written")
+			all = locks{
+				"Mutex": concurrency.NewMutex(s, "mutex").Lock, "Semaphore": concurrency.NewSemaphore(s, "semaphore", 1).Acquire,
+				"MultiMutex": concurrency.NewMultiMutex(s, "a", "b").Lock, "reader": rw.RLock, "writer": write.Lock,
+			}
+			others = maps.Clone(all)
+			others["reader"], others["writer"] = concurrency.NewRWMutex(s, "read").Lock, concurrency.NewRWMutex(s, "written").RLock
+			others["one of several"] = concurrency.NewMutex(s, "b").TryLock
+			delete(others, "MultiMutex")
+			return all, others
+		}
+		all, _ := locksOf(former)
+		for name, lock := range all {
+			require.NoError(t, lock(ctx), name)
+		}
+		require.NoError(t, c.Close()) // it is killed
+
+		again, _ := b.Client("restarted")
+		_, others := locksOf(session(t, again, concurrency.WithLease(former.Lease())))
+		began := time.Now()
+		for name, lock := range others {
+			require.NoError(t, lock(ctx), name)
+		}
+		require.Less(t, time.Since(began), time.Second)
+	})
+}
+
+// Another session on the lease, of the same process, takes nothing from handles that are in use.
+func TestInheritedKeys_InUseAreKept(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, _ := remote(b)
+		other, _ := b.Client("other")
+		ctx := t.Context()
+		first := session(t, c, concurrency.WithTTL(6))
+		permit, both := concurrency.NewSemaphore(first, "semaphore", 1), concurrency.NewMultiMutex(first, "a", "b")
+		require.NoError(t, permit.Acquire(ctx))
+		require.NoError(t, both.Lock(ctx))
+		for _, c := range []*clientv3.Client{c, other} {
+			second, err := concurrency.NewSession(c, concurrency.WithLease(first.Lease()))
+			require.NoError(t, err)
+			require.Equal(t, concurrency.ErrLocked, concurrency.NewSemaphore(second, "semaphore", 1).TryAcquire(ctx))
+			require.Equal(t, concurrency.ErrLocked, concurrency.NewMutex(second, "b").TryLock(ctx))
+			second.Orphan()
+		}
+		require.NotEmpty(t, permit.Key())
+		require.NoError(t, permit.Release(ctx))
+		require.NoError(t, both.Unlock(ctx))
 	})
 }
