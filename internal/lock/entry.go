@@ -186,7 +186,7 @@ func (e *Entry) joinInPlaceOf(ctx context.Context, former *heldTicket) (applied 
 	switch v, _ := e.session.judgeJoin(e.queue.mine, true, version); {
 	case v == mustDelete:
 		e.cleanUp(e.queue.mine)
-	case v == keep && len(e.cleanUpLeftovers(ctx, e.queue.ahead)) == 0:
+	case v == accepted && len(e.cleanUpLeftovers(ctx, e.queue.ahead)) == 0:
 		e.setJoined()
 	}
 	return true
