@@ -50,7 +50,7 @@ func (a *attempt) failed(ctx context.Context, err error) error {
 	t := a.queue.mine
 	a.queue.mine = Ticket{}
 	if t.Rev != 0 && a.lossCause() == ErrKeyDeleted {
-		a.session.withKey(t.Key, func(k *sharedKey) { k.end(t.Rev) })
+		a.session.updateKey(t.Key, func(k *sharedKey) { k.end(t.Rev) })
 		a.expectOlderTicket(t)
 	}
 	return a.lease().Verify(ctx)
@@ -72,7 +72,7 @@ func (a *attempt) abandon(waits bool) cleanups {
 // exit ends a use of the key, and starts a cleanup if [ownKey.exit] asks for one.
 func (p participant) exit(key string, waits bool, unused int64) cleanups {
 	var leftover int64
-	p.session.withKey(key, func(k *sharedKey) { leftover = k.exit(waits, unused) })
+	p.session.updateKey(key, func(k *sharedKey) { leftover = k.exit(waits, unused) })
 	if leftover == 0 {
 		return nil
 	}

@@ -137,7 +137,7 @@ func (e *Entry) Release(ctx context.Context, next *Entry) (loss, err error) {
 	t := e.held.Ticket
 	e.watcher.stop(ErrLockReleased)
 	e.held.ended.Store(true)
-	e.session.withKey(t.Key, func(k *sharedKey) { k.discard(t.Rev) })
+	e.session.updateKey(t.Key, func(k *sharedKey) { k.discard(t.Rev) })
 	trace := e.traceDeletion(t)
 	d := deletion{outcome: unconfirmed, pending: true} // in case the client panics
 	defer func() { e.finishRelease(ctx, d, trace) }()
@@ -163,7 +163,7 @@ func (e *Entry) finishRelease(ctx context.Context, d deletion, trace *hooks.Dele
 	if d.pending {
 		e.continueCleanup(ctx, t, &cleanup{trace: trace, done: make(chan struct{})})
 	} else {
-		e.session.withKey(t.Key, func(k *sharedKey) { k.deleted(t.Rev) })
+		e.session.updateKey(t.Key, func(k *sharedKey) { k.deleted(t.Rev) })
 	}
 	e.exit(t.Key, true, 0)
 	if !d.pending {

@@ -83,7 +83,7 @@ func (k *sharedKey) endStaleHolding() {
 // has already, if any, because a handle counts once. hold returns nil if the ticket has ended.
 func (c *lockCall) hold(current *ref) (r *ref) {
 	t := c.queue.mine
-	c.session.withKey(t.Key, func(k *sharedKey) {
+	c.session.updateKey(t.Key, func(k *sharedKey) {
 		if !k.hold(t.Rev) {
 			return
 		}
@@ -109,7 +109,7 @@ func (c *lockCall) hold(current *ref) (r *ref) {
 // resume returns a ref for a resumed handle, which stands in for the one that has acquired t. It returns
 // nil if t has ended.
 func (s *Session) resume(t Ticket) (r *ref) {
-	s.withKey(t.Key, func(k *sharedKey) {
+	s.updateKey(t.Key, func(k *sharedKey) {
 		if !k.resume(t.Rev) {
 			return
 		}
@@ -134,7 +134,7 @@ func (s *Session) passOn(r *ref, trace *hooks.Acquisition) {
 // dropRef removes the ref, or all refs of its ticket, and returns the trace to which the release is
 // reported. The verdict is keep if other refs are left.
 func (s *Session) dropRef(r *ref, all bool) (trace *hooks.Acquisition, v verdict) {
-	s.withKey(r.Key, func(k *sharedKey) {
+	s.updateKey(r.Key, func(k *sharedKey) {
 		h := r.heldTicket
 		if r.shared {
 			r = cmp.Or(h.sharedRef(), r)
@@ -153,7 +153,7 @@ func (s *Session) dropRef(r *ref, all bool) (trace *hooks.Acquisition, v verdict
 
 // markLost is called when a held ticket was found gone. The caller finds out why, and then calls traceLost.
 func (s *Session) markLost(h *heldTicket) {
-	s.withKey(h.Key, func(k *sharedKey) {
+	s.updateKey(h.Key, func(k *sharedKey) {
 		h.end()
 		if k.holding == h {
 			k.holding = nil
@@ -165,7 +165,7 @@ func (s *Session) markLost(h *heldTicket) {
 // disown is markLost for a ticket that exists, but does not own the lock.
 func (p participant) disown(h *heldTicket) {
 	var v verdict
-	p.session.withKey(h.Key, func(k *sharedKey) {
+	p.session.updateKey(h.Key, func(k *sharedKey) {
 		h.end()
 		if k.holding == h {
 			k.holding = nil
@@ -185,18 +185,15 @@ func (s *Session) traceLost(h *heldTicket, cause error) {
 }
 
 // wasReleased reports whether a handle has released t, or a later ticket of its key.
-func (s *Session) wasReleased(t Ticket) (released bool) {
-	s.withKey(t.Key, func(k *sharedKey) { released = k.released != nil && t.Rev <= k.released.Rev })
-	return released
+func (s *Session) wasReleased(t Ticket) bool {
+	released := s.peekKey(t.Key).released
+	return released != nil && t.Rev <= released.Rev
 }
 
 // deletionsOf returns the counter for the requests that delete t, see [participant.wasLost].
 func (s *Session) deletionsOf(t Ticket) *atomic.Int64 {
-	n := new(atomic.Int64)
-	s.withKey(t.Key, func(k *sharedKey) {
-		if k.released != nil && k.released.Ticket == t {
-			n = &k.released.deletions
-		}
-	})
-	return n
+	if released := s.peekKey(t.Key).released; released != nil && released.Ticket == t {
+		return &released.deletions
+	}
+	return new(atomic.Int64)
 }

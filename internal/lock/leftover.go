@@ -78,7 +78,7 @@ func (p participant) leaseRanges() (ranges []keyRange) {
 func (p participant) judge(ctx context.Context, t Ticket) (decider participant, v verdict) {
 	decider, ok := p.creatorOrHeir(t)
 	if ok && !slices.Contains(p.ownKeys(), t.Key) && !p.table().usedByPeer(t.Key) && !p.isLookalike(ctx, t) {
-		decider.session.withKey(t.Key, func(k *sharedKey) { v = k.seenInQueue(t.Rev) })
+		decider.session.updateKey(t.Key, func(k *sharedKey) { v = k.seenInQueue(t.Rev) })
 	}
 	return decider, v
 }
@@ -121,7 +121,7 @@ func (p participant) deleteAfterFailure(ctx context.Context) error {
 		return err
 	}
 	var v verdict
-	p.session.withKey(t.Key, func(k *sharedKey) { v = k.seenAfterFailure(t.Rev) })
+	p.session.updateKey(t.Key, func(k *sharedKey) { v = k.seenAfterFailure(t.Rev) })
 	if v == keep {
 		return nil
 	}

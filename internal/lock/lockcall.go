@@ -55,7 +55,7 @@ func (c *lockCall) run(ctx context.Context, take func() error) (err error) {
 func (c *lockCall) waits() bool { return !c.txn.onlyIfFree }
 
 // begin makes the call a user of its key, until finish.
-func (c *lockCall) begin() { c.session.withKey(c.txn.key, func(k *sharedKey) { k.enter(c.waits()) }) }
+func (c *lockCall) begin() { c.session.updateKey(c.txn.key, func(k *sharedKey) { k.enter(c.waits()) }) }
 
 // finish ends the call. After a failure it waits a moment for the cleanups.
 func (c *lockCall) finish(err error) {
@@ -99,7 +99,7 @@ func (c *lockCall) wait(ctx context.Context) (err error) {
 // beginWait calls [ownKey.waitWith], and returns the revision of the call's ticket.
 func (c *lockCall) beginWait() (rev int64) {
 	t := c.queue.mine
-	c.session.withKey(t.Key, func(k *sharedKey) { k.waitWith(t.Rev) })
+	c.session.updateKey(t.Key, func(k *sharedKey) { k.waitWith(t.Rev) })
 	return t.Rev
 }
 

@@ -33,7 +33,7 @@ func (r *recheck) found(t Ticket) {
 
 	v := keep
 	if t.Rev != 0 && t.Rev <= r.upTo {
-		r.participant.session.withKey(t.Key, func(k *sharedKey) { v = k.seenAfterFailure(t.Rev) })
+		r.participant.session.updateKey(t.Key, func(k *sharedKey) { v = k.seenAfterFailure(t.Rev) })
 	}
 	if v == mustDelete {
 		r.participant.continueCleanup(context.Background(), t, c)

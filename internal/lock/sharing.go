@@ -58,9 +58,10 @@ const minFreeOnAdopted = 8
 
 // mayFindKey reports whether the key of a Mutex is likely to exist already. Such a join goes alone, because its
 // guard would be false, and that costs all calls of a batch two more round trips.
-func (s *Session) mayFindKey(key string) (likely bool) {
+func (s *Session) mayFindKey(key string) bool {
 	u := &s.group.uncontended
-	s.withKey(key, func(k *sharedKey) { likely = k.users > 1 || k.ticket != 0 || len(k.deleting) > 0 })
+	k := s.peekKey(key)
+	likely := k.users > 1 || k.ticket != 0 || len(k.deleting) > 0
 	return likely || s.MustLease().AdoptedAt() != 0 && !u.short.Load() && u.n.Load() < minFreeOnAdopted
 }
 
