@@ -1,70 +1,121 @@
 package lock
 
 import (
-	"cmp"
 	"context"
 
 	"example.com/etcd/concurrency/internal/lease"
 )
 
-// An attempt is one try of a participant to get the lock. It is a user of its key, see [ownKey.enter],
-// and ends with exit or abandon.
+// An attempt is one try of a participant to get the lock. It is a user of its key, see [ownKey.enter].
+//
+// After a success it ends with exit. After an error, fail finds out what is left in etcd, and abandon has that deleted.
 type attempt struct {
 	participant
-	txn joinTxn
-	// queue is what the attempt knows of the queue. After an error it still has the attempt's ticket. If
-	// that ticket has a key but no revision, the key may or may not exist.
-	queue snapshot
+	txn   joinTxn
+	queue snapshot // the latest; after an error, only its [footprint] counts
+}
+
+// A footprint is what the responses so far say about the attempt's key. Requests without a response don't count, because
+// the [sweeper] is told of those when they fail.
+type footprint int
+
+const (
+	noKey       footprint = iota
+	possibleKey           // a request may have put the key, and the sweeper does not know of it
+	knownTicket           // the key has the ticket [snapshot.mine]
+)
+
+func (s *snapshot) footprint() footprint {
+	switch {
+	case s.mine != Ticket{}:
+		return knownTicket
+	case s.keyInDoubt:
+		return possibleKey
+	default:
+		return noKey
+	}
+}
+
+// keepFootprint is for the snapshot of a join that was not the attempt's first. If that has shown no key, it has not
+// removed what the former one has left either.
+func (s *snapshot) keepFootprint(former *snapshot) {
+	if s.footprint() == noKey {
+		s.mine = former.mine
+		s.keyInDoubt = former.keyInDoubt
+	}
 }
 
 // join gets the attempt a ticket, see [participant.join].
 func (a *attempt) join(ctx context.Context) (err error) {
-	former := a.queue.mine
-	a.queue.mine = Ticket{Key: a.txn.key} // in case the client panics
+	former := a.queue
+	a.queue = snapshot{keyInDoubt: true} // in case the client panics
 	a.queue, err = a.participant.join(ctx, a.txn)
-	a.queue.mine = cmp.Or(a.queue.mine, former)
+	a.queue.keepFootprint(&former)
 	if err != nil && err != ErrLocked {
 		return err
 	}
+
+	// The join has read only a part of the queue, and our own leftovers may be in the rest.
+	adopted := a.lease().AdoptedAt() != 0
 	switch {
-	case a.lease().AdoptedAt() != 0 && (err == ErrLocked || a.mayHideInherited(a.queue)):
+	case adopted && (err == ErrLocked || a.mayHideInherited(a.queue)):
 		a.search(ctx).wait(ctx, a.lease())
-	case a.txn.onlyIfFree && !a.queue.complete: // a try may have missed a leftover, see [waiter.replanSearch]
+	case a.txn.onlyIfFree && !a.queue.complete: // a call that waits plans this search itself
 		a.searchLater()
 	}
 	return err
 }
 
-// failed returns the error for a join or a wait that has ended with err. If the ticket is gone, it
-// finds out whether the lease is gone too.
-func (a *attempt) failed(ctx context.Context, err error) error {
+// fail records what the error of a join or a wait says about the attempt's key, and returns the error for the caller.
+func (a *attempt) fail(ctx context.Context, err error) error {
+	// As with upstream, this error means that either the lease or only the key is lost. Others say nothing about the key.
 	if err != lease.ErrSessionExpired {
 		return err
 	}
-	// Of several keys some may be left, and a lease may outlive the deadline or the Close of its session. In
-	// these cases the attempt keeps its ticket, so that abandon deletes it. After Close, though, a successor
-	// may be waiting with it.
-	if l := a.lease(); a.more != nil || a.lossCause() == lease.ErrDeadline || l.Closed() && !l.MayBeHandedOn() {
-		return a.lease().Verify(ctx)
-	}
-	t := a.queue.mine
-	a.queue.mine = Ticket{}
-	if t.Rev != 0 && a.lossCause() == ErrKeyDeleted {
-		a.session.updateKey(t.Key, func(k *sharedKey) { k.end(t.Rev) })
-		a.expectOlderTicket(t)
+
+	if !a.mustDeleteDespiteLoss() {
+		a.forgetTicket()
 	}
 	return a.lease().Verify(ctx)
 }
 
+// mustDeleteDespiteLoss reports whether an attempt that has lost its key or its lease may still block others.
+func (a *attempt) mustDeleteDespiteLoss() bool {
+	switch l := a.lease(); {
+	case a.more != nil:
+		return true // its keys in the other queues may be left
+	case a.lossCause() == lease.ErrDeadline:
+		return true // the lease may outlive the deadline
+	case l.Closed():
+		return !l.MayBeHandedOn() // it may outlive that too, but a successor may be waiting with the ticket
+	default:
+		return false
+	}
+}
+
+// forgetTicket leaves abandon nothing to delete.
+func (a *attempt) forgetTicket() {
+	t := a.queue.mine
+	a.queue.mine = Ticket{}
+	a.queue.keyInDoubt = false
+
+	// If the session goes on, its other calls must not use the ticket.
+	if t != (Ticket{}) && a.lossCause() == ErrKeyDeleted {
+		a.session.updateKey(t.Key, func(k *sharedKey) { k.end(t.Rev) })
+		a.expectOlderTicket(t)
+	}
+}
+
 // abandon ends an attempt that has failed, and returns the cleanups of what it may have left.
 func (a *attempt) abandon(waits bool) cleanups {
-	t := a.queue.mine
-	all := a.exit(a.txn.key, waits, t.Rev)
-	if t.Rev != 0 {
-		return all
-	}
-	if t.Key != "" {
+	all := a.exit(a.txn.key, waits, a.queue.mine.Rev)
+
+	switch a.queue.footprint() {
+	case knownTicket:
+		return all // exit has dealt with it
+	case possibleKey:
 		a.expectLateJoins(1)
+	case noKey:
 	}
 	return append(all, a.sweepNow(a.txn.keys)...)
 }

@@ -64,7 +64,7 @@ func (e *Entry) Join(ctx context.Context, onlyIfFree bool) error {
 	if !e.joined {
 		e.txn.onlyIfFree = onlyIfFree
 		if err := e.join(ctx); err != nil {
-			return e.failed(ctx, err)
+			return e.fail(ctx, err)
 		}
 		e.setJoined()
 	}
@@ -85,7 +85,7 @@ func (e *Entry) Owns() bool { return e.joined && e.queue.owns() }
 // Wait waits until the entry owns, see [participant.waitUntilOwner].
 func (e *Entry) Wait(ctx context.Context, waiting func(ahead Ticket)) (err error) {
 	if e.queue, err = e.waitUntilOwner(ctx, e.queue, waiting); err != nil {
-		return e.failed(ctx, err)
+		return e.fail(ctx, err)
 	}
 	return e.CheckSession()
 }
@@ -98,7 +98,7 @@ func (e *Entry) Confirm(ctx context.Context) error {
 		r.Err = lease.ErrSessionExpired
 	}
 	if r.Err != nil {
-		return e.failed(ctx, r.Err)
+		return e.fail(ctx, r.Err)
 	}
 	return e.CheckSession()
 }
@@ -175,7 +175,7 @@ func (e *Entry) finishRelease(ctx context.Context, d deletion, trace *hooks.Dele
 // applied. If anything is unusual, the entry does not count as joined, and Join deals with it.
 func (e *Entry) joinInPlaceOf(ctx context.Context, former *heldTicket) (applied bool) {
 	// The key may exist even if the client panics, or if the request is refused because a proxy has repeated it.
-	e.queue.mine = Ticket{Key: e.txn.key}
+	e.queue.keyInDoubt = true
 	version := e.session.keyVersion(e.txn.key)
 	r := e.sendDeletion(ctx, e.sharing, former.Ticket, &former.deletions, e.txn.then(), rawclient.Guard{Key: e.txn.key})
 	e.expectLateJoins(r.Unanswered)

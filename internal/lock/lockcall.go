@@ -45,8 +45,12 @@ func (c *lockCall) run(ctx context.Context, take func() error) (err error) {
 	err = context.Canceled // in case a hook or the client panics
 	defer func() { c.finish(err) }()
 	for {
-		if err := c.joinAndTake(ctx, take); !c.mustJoinAgain(err) {
-			return c.failed(ctx, err)
+		err := c.joinAndTake(ctx, take)
+		if err == nil {
+			return nil
+		}
+		if !c.mustJoinAgain(err) {
+			return c.fail(ctx, err)
 		}
 		c.queue = snapshot{}
 	}

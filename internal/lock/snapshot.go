@@ -17,6 +17,7 @@ type snapshot struct {
 	rule       Rule
 	prefix     string
 	mine       Ticket
+	keyInDoubt bool               // there is no mine, but the key may exist; see [possibleKey]
 	ahead      []Ticket           // tickets ahead of mine, the newest first; the oldest of many are left out
 	ownReaders []Ticket           // the readers of the session, if a join has read them
 	complete   bool               // no ticket that could block mine is left out
