@@ -23,7 +23,7 @@ func (h *Handle) RDo(ctx context.Context, work func(context.Context) error) erro
 
 func (h *Handle) do(ctx context.Context, p participant, work func(context.Context) error) error {
 	return h.doWith(ctx, func(ctx context.Context) (*ref, error) {
-		return h.ask(ctx, p, false, false)
+		return h.ask(ctx, p, byDo)
 	}, work)
 }
 
@@ -101,7 +101,7 @@ func (h *Handle) releaseAfter(ctx context.Context, held *ref, loss error) error 
 func (h *Handle) reserve() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.busy || h.owns(h.held) {
+	if h.busy || h.owns(h.hold.ref) {
 		return false
 	}
 	h.busy = true

@@ -206,7 +206,8 @@ func (q *localQueues) context(c *localCall) *contexts.Checked {
 // process knows. Nobody knows when the lease of an orphaned session ends.
 func (h *Handle) canPassOn(held *ref, next *Handle) bool {
 	h.mu.Lock()
-	ctx, unwatched := h.ctx, h.watcher != nil && !h.watcher.watching.Load()
+	ctx := h.hold.ctx
+	unwatched := h.hold.unwatched()
 	h.mu.Unlock()
 	if unwatched {
 		return false // only a release can show whether the key still exists

@@ -21,7 +21,7 @@ func TestLossWatcher_ErrLooksAtTheTicket(t *testing.T) {
 		owned := m.Ctx()
 		require.NoError(t, owned.Err())
 		require.NoError(t, work.Err())
-		m.held.heldTicket.end()
+		m.hold.ref.heldTicket.end()
 		for _, ctx := range []context.Context{work, owned} {
 			require.Error(t, ctx.Err())
 			require.Equal(t, ErrKeyDeleted, context.Cause(ctx))

@@ -85,6 +85,42 @@ func (t *keyTable) canReserve(keys []string) bool {
 	return true
 }
 
+// A suffixReservation is the suffix of a [Handle], which keeps it while it asks for the lock or holds it. The mutex of
+// the handle guards it.
+type suffixReservation struct {
+	participant participant // with the suffix; zero if none is reserved
+	calls       int         // that are asking for the lock with it
+}
+
+// beginCall returns p with the suffix, which it reserves if there is none.
+func (r *suffixReservation) beginCall(p participant) participant {
+	if r.participant.suffix == "" {
+		r.participant, _ = p.reserveSuffix(false)
+	}
+	r.calls++
+	return r.participant
+}
+
+// endCall undoes beginCall, and returns the cleanups of the keys that a failure has left.
+func (r *suffixReservation) endCall(h *hold) cleanups {
+	r.calls--
+	return r.freeUnlessNeeded(h)
+}
+
+// freeUnlessNeeded gives the suffix back, unless a call or the hold uses it.
+func (r *suffixReservation) freeUnlessNeeded(h *hold) cleanups {
+	p := r.participant
+	if p.suffix == "" || r.calls > 0 {
+		return nil
+	}
+	if h.active() && h.ref.Key == p.key() { // the hold of a writer has a key without the suffix
+		return nil
+	}
+
+	r.participant = participant{}
+	return p.freeSuffix()
+}
+
 // nextFree returns an index that is free and follows one in use, given that 0 is in use. Participants
 // that come in a row thus get rising indexes, which [waiter.approachPermit] benefits from.
 func nextFree(inUse func(index int) bool) int {
