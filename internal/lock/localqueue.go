@@ -42,6 +42,24 @@ type localCall struct {
 	end      func(error) error // nil if nobody has asked for ctx
 }
 
+// reserveTicket counts a call that waits behind other goroutines as a waiter for the session's key. So if the one that
+// waits in etcd gives up, its ticket stays, and the next one continues in that position.
+func (c *localCall) reserveTicket() {
+	c.session.updateKey(c.txn.key, func(k *sharedKey) { k.enter(true) })
+}
+
+// endReservation undoes reserveTicket when the call has its result. If that is an error, nobody may want the ticket any
+// more, and then it waits a moment for the deletion.
+func (c *localCall) endReservation(result error) {
+	deletions := c.exit(c.txn.key, true, 0)
+	if result == nil {
+		return
+	}
+
+	deletions = append(deletions, c.sweepNow(c.txn.keys)...)
+	deletions.wait(context.Background(), c.lease())
+}
+
 // A session keeps a lock for keepFactor times the duration of a release, and for maxKeep at most.
 // So releases take a small part of the time, and other sessions wait little longer than for a
 // Mutex.
@@ -50,8 +68,8 @@ const (
 	maxKeep    = time.Second
 )
 
-// tryBegin adds c if its queue is empty.
-func (q *localQueues) tryBegin(c *localCall) bool {
+// enqueueIfEmpty adds c if its queue is empty, and reports whether it was.
+func (q *localQueues) enqueueIfEmpty(c *localCall) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.of[c.prefix] != nil {
@@ -61,20 +79,20 @@ func (q *localQueues) tryBegin(c *localCall) bool {
 	return true
 }
 
-// begin adds c to its queue, and reports whether it has to wait. Then it has become a user of its key,
-// and the caller has to call [lockCall.finish].
-func (q *localQueues) begin(c *localCall) (waits bool) {
+// enqueue adds c to its queue. If it is not the first, it has reserved the ticket, and has to end that reservation.
+func (q *localQueues) enqueue(c *localCall) (isFirst bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	calls := append(q.of[c.prefix], c)
 	q.of[c.prefix] = calls
 	if len(calls) == 1 {
-		return false
+		return true
 	}
-	c.begin()
+
+	c.reserveTicket() // under the mutex, so that the first call can't leave in between
 	c.trace.WaitingLocally()
 	c.isFirst = make(chan struct{})
-	return true
+	return false
 }
 
 // await waits until c is the first. After an error, c has left the queue.
@@ -105,46 +123,78 @@ func (q *localQueues) await(ctx context.Context, c *localCall) (err error) {
 	return err
 }
 
-// finish takes the lock from c, and reports whether c still had it. It passes the lock
-// on to the next goroutine, or returns what the caller has to release. It makes no request.
-func (q *localQueues) finish(ctx context.Context, c *localCall) (held *ref, ended bool) {
+// A localUnlock is what has become of the lock when a goroutine has let go of it.
+type localUnlock int
+
+const (
+	wasNotHeld   localUnlock = iota // another goroutine has unlocked it before
+	wasPassedOn                     // the next goroutine holds it
+	needsRelease                    // it has to be released in etcd
+)
+
+// letGo takes the lock from c, and passes it on if it may. It sends no request, but returns the ref if that needs
+// a release.
+func (q *localQueues) letGo(ctx context.Context, c *localCall) (localUnlock, *ref) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if c.held == nil {
-		return nil, false
+	held := c.held
+	if held == nil {
+		return wasNotHeld, nil
 	}
-	held, c.held = c.held, nil
+
+	c.held = nil
 	c.trace.Unblock()
 	if c.end != nil {
 		_ = c.end(ErrLockReleased)
 	}
-	waiting := q.of[c.prefix][1:]
-	if len(waiting) == 0 || time.Since(c.since) > min(keepFactor*q.durations[c.prefix], maxKeep) ||
-		!c.owner.canPassOn(held, waiting[0].handle.mutex) {
-		return held, true
+
+	next := q.successor(c, held)
+	if next == nil {
+		return needsRelease, held
 	}
+
 	// The next goroutine holds the lock from here on, even if its ctx is done before it wakes up.
-	next := waiting[0]
-	next.held, next.owner, next.since, next.seq, next.passedOn = held, c.owner, c.since, c.seq+1, true
+	next.passedOn = true
+	next.held = held
+	next.owner = c.owner
+	next.since = c.since
+	next.seq = c.seq + 1
 	c.reported = c.trace.Released(ctx, nil)
 	c.session.passOn(held, next.trace)
 	q.next(c)
-	return nil, true
+	return wasPassedOn, nil
+}
+
+// successor returns the call to which c may pass the lock on, or nil. The caller has mu.
+func (q *localQueues) successor(c *localCall, held *ref) *localCall {
+	waiting := q.of[c.prefix][1:]
+	switch {
+	case len(waiting) == 0:
+		return nil
+	case time.Since(c.since) > min(keepFactor*q.durations[c.prefix], maxKeep):
+		return nil // it is the turn of other sessions
+	case !c.owner.canPassOn(held, waiting[0].handle.mutex):
+		return nil
+	default:
+		return waiting[0]
+	}
 }
 
 // unlock ends c, and reports whether it had not ended before. It calls release unless the
 // lock is passed on.
 func (q *localQueues) unlock(ctx context.Context, c *localCall, release func(*ref) error) (ended bool, err error) {
-	held, ended := q.finish(ctx, c)
-	if held == nil {
+	outcome, held := q.letGo(ctx, c)
+	if outcome != needsRelease {
 		c.trace.Await(c.reported)
-		return ended, nil
+		return outcome == wasPassedOn, nil
 	}
-	defer q.leave(c)
+
+	defer q.leave(c) // only after the release, or the next call would find our key
 	began := time.Now()
 	if err := release(held); err != nil {
 		return true, err
 	}
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if len(q.durations) == maxDurations {
