@@ -1,0 +1,97 @@
+package observe
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	v3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/lock"
+	"example.com/etcd/concurrency/internal/retry"
+	"example.com/etcd/concurrency/internal/watch"
+)
+
+// errNoQuorum replaces rpctypes.ErrNoLeader where that must not be retried.
+var errNoQuorum = errors.New("concurrency: the member has no quorum")
+
+// quorumGap is how long a read that needs a quorum waits for one. etcd's client retries the reads of
+// upstream's Observe for as long: 100 times, 25 ms apart (client/v3/options.go).
+const quorumGap = 2500 * time.Millisecond
+
+// read reads the oldest candidates and the leader's value, at one revision.
+func (o *observer) read(ctx context.Context, gap time.Duration) error {
+	readLeader := v3.OpGet(o.Prefix, v3.WithFirstCreate()...)
+	// One key more than the observer keeps shows whether there are more.
+	readOldest := v3.OpGet(o.Prefix, append(v3.WithFirstCreate(), v3.WithKeysOnly(), v3.WithLimit(maxCandidates+1))...)
+	resp, err := o.get(ctx, gap, readLeader, readOldest)
+	if err != nil {
+		return err
+	}
+	leader := resp.Responses[0].GetResponseRange().GetKvs()
+	oldest := resp.Responses[1].GetResponseRange().GetKvs()
+
+	o.candidates = candidates{}
+	for _, kv := range oldest {
+		o.candidates.add(candidate{KeyValue: kv})
+	}
+	if len(leader) > 0 {
+		o.candidates.setLeader(leader[0])
+	}
+	o.update(resp.Header)
+	return nil
+}
+
+// confirm finds the leader by reading only the first known candidate, which spares etcd a sort.
+// If that proves nothing, it falls back on [observer.read].
+func (o *observer) confirm(ctx context.Context, gap time.Duration) error {
+	if o.candidates.first() == nil {
+		return o.read(ctx, gap)
+	}
+	first := lock.TicketOf(o.candidates.first())
+
+	// A watch of all keys will deliver what came after o.rev. Without one, read the present.
+	var rev int64
+	if o.keyToWatch() == allKeys {
+		rev = o.rev
+	}
+	readValue := v3.OpGet(first.Key, v3.WithRev(rev))
+
+	// A restore may have brought older candidates back. This read then fails if a bump has compacted o.rev, or
+	// while o.rev is in the future. Once a store without a bump has reached o.rev again, the read succeeds, and
+	// any revived key that is older than first makes the observer report the wrong leader.
+	detectRestore := v3.OpGet(first.Key, v3.WithRev(o.rev), v3.WithCountOnly())
+	resp, err := o.get(ctx, 0, readValue, detectRestore)
+	if err != nil {
+		return o.read(ctx, gap)
+	}
+
+	kvs := resp.Responses[0].GetResponseRange().GetKvs()
+	if len(kvs) == 0 || lock.TicketOf(kvs[0]) != first { // the candidate has left
+		return o.read(ctx, gap)
+	}
+	o.candidates.setLeader(kvs[0])
+	o.update(watch.HeaderAt(resp.Header, cmp.Or(rev, resp.Header.Revision)))
+	return nil
+}
+
+// get sends reads in one request until it gets a response. Cancellation is the normal end of an
+// observer, so a request in flight gets a moment to finish without a warning from the client. An observer
+// that needs a quorum waits for one for the duration gap.
+func (o *observer) get(ctx context.Context, gap time.Duration, reads ...v3.Op) (*v3.TxnResponse, error) {
+	began := time.Now()
+	lenient, cancel := watch.Linger(ctx)
+	defer cancel()
+
+	resp, err := retry.Call(lenient, o.state.Caller(o.FailoverTimeout, o.Trace), func(ctx context.Context) (*v3.TxnResponse, error) {
+		resp, err := o.state.Conn.KV().Txn(ctx).Then(reads...).Commit()
+		lacksQuorum := o.NeedsQuorum && errors.Is(err, rpctypes.ErrNoLeader)
+		if lacksQuorum && time.Since(began) >= gap {
+			err = errNoQuorum
+		}
+		return resp, err
+	})
+	return resp, cmp.Or(ctx.Err(), err)
+}
