@@ -85,7 +85,13 @@ func (o *observer) get(ctx context.Context, gap time.Duration, reads ...v3.Op) (
 	lenient, cancel := watch.Linger(ctx)
 	defer cancel()
 
-	resp, err := retry.Call(lenient, o.state.Caller(o.FailoverTimeout, o.Trace), func(ctx context.Context) (*v3.TxnResponse, error) {
+	caller := o.state.Caller(o.FailoverTimeout, o.Trace)
+	if o.watcher != nil { // not the first read
+		// Until the response comes, the program may be taking a former leader for the present one.
+		caller.Urgent = true
+	}
+
+	resp, err := retry.Call(lenient, caller, func(ctx context.Context) (*v3.TxnResponse, error) {
 		resp, err := o.state.Conn.KV().Txn(ctx).Then(reads...).Commit()
 		lacksQuorum := o.NeedsQuorum && errors.Is(err, rpctypes.ErrNoLeader)
 		if lacksQuorum && time.Since(began) >= gap {

@@ -77,6 +77,19 @@ func (b *budget) spend(ctx context.Context, began time.Time, least, most time.Du
 	return false
 }
 
+// awaitToken waits for a token and takes it. It returns false if ctx is done first.
+func (b *budget) awaitToken(ctx context.Context) bool {
+	if ctx.Err() != nil {
+		return false
+	}
+	select {
+	case b.spent <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
 // trySpend takes a token or a free request. If there is neither, it returns the positive time until
 // a request will be free. last is an element of lastSpent.
 func (b *budget) trySpend(began time.Time, least, most time.Duration, last *time.Time) (wait time.Duration) {
