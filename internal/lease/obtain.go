@@ -81,7 +81,11 @@ func (l *Lease) timeToLive(ctx context.Context) (leaseStatus, error) {
 	var resp *v3.LeaseTimeToLiveResponse
 	var err error
 	if l.shared.Conn.LeaseReplaced() {
-		resp, err = callOptional(send)
+		if l.client.ActiveConnection() == nil {
+			resp, err = callDouble(send)
+		} else {
+			resp, err = callOptional(send)
+		}
 		empty := err == nil && l.isDouble(resp.ResponseHeader) && resp.TTL == 0 && resp.GrantedTTL == 0
 		if empty || errors.Is(err, errors.ErrUnsupported) {
 			// Nothing is known about the expiry until the first renewal.

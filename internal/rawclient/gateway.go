@@ -1,21 +1,31 @@
 package rawclient
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
+
+var errNoRoute = status.Error(codes.Unimplemented, "")
+
+// NoRoute reports whether err is what Envoy sends to a gRPC client in place of the status 404. A server
+// that lacks a method uses the same code, but names the method.
+func NoRoute(err error) bool { return errors.Is(err, errNoRoute) }
 
 // HTTPStatus returns the status with which an HTTP server, such as a gateway, has responded in place of
 // etcd. It returns 0 for any other error. gRPC reports the status only in the text.
-func HTTPStatus(err error) (status int) {
+func HTTPStatus(err error) (code int) {
 	if err == nil {
 		return 0
 	}
 	text := err.Error()
 	if _, rest, ok := strings.Cut(text, "unexpected HTTP status code received from server: "); ok {
-		_, _ = fmt.Sscanf(rest, "%d", &status)
-		return status
+		_, _ = fmt.Sscanf(rest, "%d", &code)
+		return code
 	}
 	// For a page with the status 200, older versions of gRPC complain only about its type.
 	if strings.Contains(text, "transport: received unexpected content-type") {

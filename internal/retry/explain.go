@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"example.com/etcd/concurrency/internal/rawclient"
 )
 
 // Explain adds to err why the client gets no responses, if that is known: the reason why it can't connect,
@@ -31,6 +33,9 @@ func (c *Client) Record(err error) {
 			c.lastFailure.Store(nil)
 		}
 	case !errors.Is(err, context.Canceled) && !errors.Is(err, context.DeadlineExceeded):
+		if rawclient.NoRoute(err) { // it has no message
+			err = fmt.Errorf("a gateway has no route to etcd: %w", err)
+		}
 		c.lastFailure.Store(new(err))
 	}
 }

@@ -1,0 +1,135 @@
+package api_test
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+)
+
+// errNoRoute is what Envoy makes of the status 404.
+var errNoRoute = status.Error(codes.Unimplemented, "")
+
+// behindRefusingGateway returns a client whose requests fail with err while refusing is set. Streams go on.
+func behindRefusingGateway(b *virtual.Bubble, err error) (c *clientv3.Client, refusing *atomic.Bool) {
+	refusing = new(atomic.Bool)
+	c, _ = b.Client("behind a gateway", grpc.WithChainUnaryInterceptor(func(
+		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+	) error {
+		if refusing.Load() {
+			return err
+		}
+		return invoke(ctx, method, req, reply, cc, opts...)
+	}))
+	return c, refusing
+}
+
+func TestRefusal_EndsOnlyIfConclusive(t *testing.T) {
+	t.Parallel()
+	conclusive := map[error]bool{
+		errNoRoute:              false,
+		rpctypes.ErrGRPCCorrupt: true,
+		status.Error(codes.ResourceExhausted, "grpc: received message larger than max (2 vs. 1)"): true,
+	}
+	objections := []codes.Code{codes.Unauthenticated, codes.PermissionDenied, codes.InvalidArgument, codes.Unimplemented}
+	for code := codes.Canceled; code <= codes.Unauthenticated; code++ {
+		conclusive[status.Error(code, "refused")] = slices.Contains(objections, code)
+	}
+
+	for refusal, ends := range conclusive {
+		t.Run(refusal.Error(), func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				t := b.T()
+				ctx := t.Context()
+				c, refusing := behindRefusingGateway(b, refusal)
+				holder := concurrency.NewMutex(session(t, c), "lock")
+				require.NoError(t, holder.Lock(ctx))
+
+				running := map[string]context.Context{"holder": holder.Ctx()}
+				start := func(name string, wait func() error) {
+					waiting, end := context.WithCancelCause(ctx)
+					running[name] = waiting
+					go func() { end(wait()) }()
+				}
+				waiter := concurrency.NewMutex(session(t, c), "lock")
+				start("waiter", func() error { return waiter.Lock(ctx) })
+				barrier := concurrency.NewBarrier(c, "barrier")
+				require.NoError(t, barrier.Hold(ctx))
+				start("barrier", func() error { return barrier.Wait(ctx) })
+				double := concurrency.NewDoubleBarrier(session(t, c), "double", 2)
+				start("double barrier", func() error { return double.Enter(ctx) })
+				for _, name := range []string{"one candidate", "another candidate"} {
+					work := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
+					start(name, func() error { return concurrency.RunLeader(ctx, c, "job", name, work) })
+				}
+				start("observer", func() error {
+					for _, err := range concurrency.LeadersOf(ctx, c, "lock") {
+						if err != nil {
+							return err
+						}
+					}
+					return nil
+				})
+				b.Sleep(time.Second)
+
+				refusing.Store(true)
+				b.Sleep(35 * time.Second) // includes an audit
+				refusing.Store(false)
+				b.Sleep(5 * time.Second)
+				for name, ctx := range running {
+					require.Equal(t, ends, ctx.Err() != nil, "%s: %v", name, context.Cause(ctx))
+				}
+
+				_, err := c.Delete(ctx, "lock/", clientv3.WithPrefix())
+				require.NoError(t, err)
+				b.Sleep(time.Second)
+				require.Error(t, holder.Ctx().Err(), "the key is still watched")
+			})
+		})
+	}
+}
+
+func TestRefusal_NoRouteIsAnOutage(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		c, refusing := behindRefusingGateway(b, errNoRoute)
+		refusing.Store(true)
+		_, err := concurrency.NewSession(c, concurrency.WithTTL(5))
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.ErrorContains(t, err, "no route")
+
+		candidate, stop := runWithStatus(t, c, "mine")
+		defer stop()
+		refusing.Store(false)
+		b.Sleep(time.Second)
+		requireStatus(t, candidate, true, "mine")
+
+		refusing.Store(true)
+		b.Sleep(6 * time.Second)
+		refusing.Store(false)
+		requireStatus(t, candidate, true, "mine")
+	})
+}
+
+func TestRefusal_NoRouteIsNoTestDouble(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		c, refusing := behindRefusingGateway(b, errNoRoute)
+		counted(t, c)
+		given := granted(t, c, 30)
+		refusing.Store(true)
+		time.AfterFunc(time.Second, func() { refusing.Store(false) })
+		require.Equal(t, 30*time.Second, session(t, c, concurrency.WithLease(given)).TTL())
+	})
+}
