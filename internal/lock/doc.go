@@ -28,10 +28,11 @@
 // What needs only the lease and its keys is a method of [Session], and what needs only the names is one of
 // [queues]. A participant has both, and takes the steps of a lock.
 //
-// join.go puts the key, waiter.go waits, losswatcher.go
-// notices the loss of a lock, and release.go deletes the ticket. sharing.go says which of them share
-// requests. leftover.go, search.go and sweep.go find leftovers, and cleanup.go deletes them in the background.
+// join.go puts the key, waiter.go waits, losswatcher.go notices the loss of a lock, and release.go deletes the ticket.
+// sharing.go says which of them share requests. leftover.go, search.go and sweep.go find leftovers, and cleanup.go
+// deletes them in the background.
 //
-// lockcall.go joins, waits and holds in a single call, for [Handle], [Election] and [Local]. An [Entry]
-// offers package broker the same steps as separate methods. attempt.go has what the two share.
+// lockcall.go joins, waits and holds in a single call, for [Handle], [Election] and [Local]. acquire.go runs that call
+// for a handle, and hold.go keeps what it has got. An [Entry] offers package broker the same steps as separate methods.
+// attempt.go has what a call and an entry share.
 package lock

@@ -15,10 +15,10 @@
 //
 //	AREA       TESTS                                          CODE
 //	auth       logins, passwords and denied requests          retry/
-//	barrier    Barrier and DoubleBarrier                      barrier.go, barrier/
-//	cleanup    keys that failed calls leave behind            lock/{cleanup,leftover,search,sweep}.go
+//	barrier    Barrier and DoubleBarrier                      *barrier.go, barrier/
+//	cleanup    keys that failed calls leave behind            lock/{cleanup,leftover,recheck,search,sweep}.go
 //	client     wrapped, closed and mocked clients             rawclient/, perclient/, lease/testdouble.go
-//	close      Close and Orphan of a Session                  lease/{end,background}.go
+//	close      Close and Orphan of a Session                  lease/{close,end,background}.go
 //	contract   what all kinds of lock have in common          lock/, broker/, errors.go
 //	costs      the number of requests of each call            all that sends requests
 //	election   Campaign, Proclaim and Resign                  election.go, lock/election.go
@@ -26,9 +26,9 @@
 //	inspect    Inspect and InspectPrefix                      inspect.go
 //	join       short joins, and the batches of a Mutex        lock/{join,jointxn,shortjoin,sharing}.go, batch/
 //	keys       keys that are reused, or restored from backup  lock/{ownkey,keytable,history,suffix}.go
-//	leader     RunLeader and LeaderStatus                     leader.go, status.go
+//	leader     RunLeader and LeaderStatus                     leader*.go, status.go
 //	locks      the calls of a Locks                           locks.go, broker/, batch/, lock/entry.go
-//	mutex      each kind of mutex, and NewLocker              *mutex.go, locker.go, lock/{handle,local*}.go
+//	mutex      each kind of mutex, and NewLocker              *mutex.go, locker.go, lock/{acquire,handle,hold,local*}.go
 //	observer   Observe, Leaders and LeadersOf                 observe.go, observe/, lock/undecided.go
 //	pool       the sessions of a Locks                        broker/{pool,extra,session}.go
 //	proxy      gateways and etcd's gRPC proxy                 retry/, keepalive/
