@@ -23,7 +23,7 @@ import (
 //	CloseAndLetExpire  fail   goes on a while   expires, unless another client takes it over
 //	Drain              fail   goes on           stays ours until CloseAndRevoke, which has to follow
 //
-// A session may be ended more than once, as by a deferred Close.
+// A session may be ended more than once, as by a deferred Close. [Config.Ctx] is the context with which it was opened.
 
 // Orphan ends the session, but leaves its lease usable.
 func (l *Lease) Orphan() {
@@ -90,9 +90,9 @@ func (l *Lease) CloseAndLetExpire(grace time.Duration) {
 	l.keptWatch.Close()
 }
 
-// Drain ends the session, but leaves the keys of its holders in place while they stop their work. The owner calls
-// [Lease.CloseAndRevoke] afterwards. So no other client can take the lease over, even if it was disclosed, and releases
-// and failed calls go on deleting their keys.
+// Drain ends the session and returns at once. The keys of its holders stay while they stop their work, and then the
+// owner calls [Lease.CloseAndRevoke]. So no other client can take the lease over, even if it was disclosed, and
+// releases and failed calls go on deleting their keys.
 func (l *Lease) Drain() {
 	l.drained.Store(true) // first, because the calls that are about to fail ask MayBeHandedOn
 	l.end(closed)

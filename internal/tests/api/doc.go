@@ -16,7 +16,7 @@
 //	AREA       TESTS                                          CODE
 //	auth       logins, passwords and denied requests          retry/
 //	barrier    Barrier and DoubleBarrier                      *barrier.go, barrier/
-//	cleanup    keys that failed calls leave behind            lock/{cleanup,leftover,recheck,search,sweep}.go
+//	cleanup    keys that failed calls leave behind            lock/{cleanup,leftover,recheck,release,search,sweep}.go
 //	client     wrapped, closed and mocked clients             rawclient/, perclient/, lease/testdouble.go
 //	close      Close and Orphan of a Session                  lease/{close,end,background}.go
 //	contract   what all kinds of lock have in common          lock/, broker/, errors.go
@@ -40,4 +40,9 @@
 //	session    NewSession, its options and the deadline       session.go, lease/
 //	stm        transactions                                   stm.go, txn/
 //	trace      Trace and LogTrace                             trace.go, log.go, hooks/, lock/trace.go
+//
+// # Elsewhere
+//
+// The balancer in member/ has its tests in the package failover. A change to how sessions end also needs the areas pool
+// and leader, and internal/tests/endings. One to the turns of transactions needs internal/tests/contention.
 package api
