@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"example.com/etcd/concurrency/internal/contexts"
-	"example.com/etcd/concurrency/internal/retry"
 )
 
 // watchDelay is how long a lock is held before its key is watched. Most work is done by then, and
@@ -85,9 +84,6 @@ func (w *lossWatcher) watchEnded(ctx context.Context, deleted bool) {
 	p, h := w.participant, w.held
 	if !deleted {
 		read, _, err := p.session.read(ctx, p.ownRanges(h.Key), 0)
-		if retry.Inconclusive(err) {
-			return // as in an outage, the lease bounds the hold, and the next audit reads the key again
-		}
 		if err != nil {
 			w.ctx.Cancel(err) // a process that may not read its key can't know whether it owns
 			return

@@ -9,7 +9,6 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"example.com/etcd/concurrency/internal/lease"
-	"example.com/etcd/concurrency/internal/retry"
 )
 
 // relevant returns what has to be read to know what blocks the participant. own are its keys, if
@@ -38,13 +37,13 @@ func (p participant) relevant(own []string) (ranges []keyRange) {
 // The read is linearizable. A serializable read at the revision of an event could fail, because the
 // server sends the events of a revision a moment before it can read that revision (End in
 // server/storage/mvcc/watchable_store_txn.go).
-func (p participant) readAhead(ctx context.Context, mine Ticket, readRanges readFunc) (snapshot, error) {
+func (p participant) readAhead(ctx context.Context, mine Ticket) (snapshot, error) {
 	s, ranges := snapshot{rule: p.rule, prefix: p.prefix, mine: mine}, p.relevant(p.keys(mine.Key))
 	relevant := len(ranges)
 	if !p.rule.includesOwnKey() {
 		ranges = append(ranges, p.ownRanges(mine.Key)...)
 	}
-	read, header, err := readRanges(ctx, ranges, mine.Rev)
+	read, header, err := p.session.read(ctx, ranges, mine.Rev)
 	if err != nil {
 		return s, err
 	}
@@ -63,19 +62,6 @@ func (s *Session) read(ctx context.Context, ranges []keyRange, upTo int64) ([][]
 	r, err := lease.Do(ctx, s.MustLease(), s.reader(ranges, upTo))
 	return r.keys, r.header, err
 }
-
-// reread is like read, but for a wait that has begun. It also retries after an error that proves nothing about the keys.
-func (s *Session) reread(ctx context.Context, ranges []keyRange, upTo int64) ([][]*mvccpb.KeyValue, *pb.ResponseHeader, error) {
-	send := s.reader(ranges, upTo)
-	r, err := lease.Do(ctx, s.MustLease(), func(ctx context.Context) (reading, error) {
-		r, err := send(ctx)
-		return r, retry.Tolerate(err)
-	})
-	return r.keys, r.header, err
-}
-
-// A readFunc is [Session.read] or [Session.reread].
-type readFunc func(ctx context.Context, ranges []keyRange, upTo int64) ([][]*mvccpb.KeyValue, *pb.ResponseHeader, error)
 
 // A reading is the keys that one request has read, for each of its ranges.
 type reading struct {

@@ -85,9 +85,8 @@ func (o *observer) get(ctx context.Context, gap time.Duration, reads ...v3.Op) (
 	lenient, cancel := watch.Linger(ctx)
 	defer cancel()
 
-	following := o.watcher != nil // the first read has succeeded
 	caller := o.state.Caller(o.FailoverTimeout, o.Trace)
-	if following {
+	if o.watcher != nil { // not the first read
 		// Until the response comes, the program may be taking a former leader for the present one.
 		caller.Urgent = true
 	}
@@ -97,9 +96,6 @@ func (o *observer) get(ctx context.Context, gap time.Duration, reads ...v3.Op) (
 		lacksQuorum := o.NeedsQuorum && errors.Is(err, rpctypes.ErrNoLeader)
 		if lacksQuorum && time.Since(began) >= gap {
 			err = errNoQuorum
-		}
-		if following {
-			err = retry.Tolerate(err)
 		}
 		return resp, err
 	})

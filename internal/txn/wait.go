@@ -8,7 +8,6 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
 
-	"example.com/etcd/concurrency/internal/retry"
 	"example.com/etcd/concurrency/internal/watch"
 )
 
@@ -137,8 +136,7 @@ func (w *waiter) compare() (changed bool, err error) {
 	for cmps := w.checks; len(cmps) > 0; {
 		batch := cmps[:min(w.batch, len(cmps))]
 		resp, err := ask(w.Attempt, unlimited, func(ctx context.Context, kv v3.KV) (*v3.TxnResponse, error) {
-			resp, err := kv.Txn(ctx).If(batch...).Else(linearizable(batch)).Commit()
-			return resp, retry.Tolerate(err)
+			return kv.Txn(ctx).If(batch...).Else(linearizable(batch)).Commit()
 		})
 		switch {
 		case errors.Is(err, rpctypes.ErrTooManyOps) && len(batch) > 1:

@@ -100,6 +100,70 @@ func TestRefusal_EndsOnlyIfConclusive(t *testing.T) {
 	}
 }
 
+var errRateLimit = status.Error(codes.ResourceExhausted, "rate limit")
+
+func TestRefusal_LeavesAWaiterItsWatch(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		outside, _ := b.Client("outside")
+		holder := concurrency.NewMutex(session(t, outside), "lock")
+		require.NoError(t, holder.Lock(t.Context()))
+		c, refusing := behindRefusingGateway(b, errRateLimit)
+		waiting := startBlocked(t, t.Context(), concurrency.NewMutex(session(t, c), "lock").Lock)
+		b.Sleep(time.Second)
+
+		refusing.Store(true)
+		b.Sleep(35 * time.Second) // includes an audit
+		require.NoError(t, holder.Unlock(t.Context()))
+		b.Sleep(time.Second)
+		require.False(t, waiting.Running())
+		require.NoError(t, waiting.Err())
+
+		refusing.Store(false)
+		b.Sleep(time.Second)
+	})
+}
+
+func TestRefusal_EndsAHoldIfItLasts(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		c, refusing := behindRefusingGateway(b, errRateLimit)
+		holder := concurrency.NewMutex(session(t, c), "lock")
+		require.NoError(t, holder.Lock(t.Context()))
+		held := holder.Ctx()
+		b.Sleep(time.Second)
+
+		refusing.Store(true)
+		b.Sleep(2 * time.Minute)
+		refusing.Store(false)
+		b.Sleep(time.Second)
+		require.ErrorIs(t, context.Cause(held), errRateLimit)
+	})
+}
+
+// A stubLease is a test double whose Revoke fails as a gateway without a route does.
+type stubLease struct{ clientv3.Lease }
+
+func (stubLease) Grant(_ context.Context, ttl int64) (*clientv3.LeaseGrantResponse, error) {
+	return &clientv3.LeaseGrantResponse{ID: 1, TTL: ttl}, nil
+}
+
+func (stubLease) KeepAliveOnce(_ context.Context, id clientv3.LeaseID) (*clientv3.LeaseKeepAliveResponse, error) {
+	return &clientv3.LeaseKeepAliveResponse{ID: id, TTL: 60}, nil
+}
+
+func (stubLease) Revoke(context.Context, clientv3.LeaseID) (*clientv3.LeaseRevokeResponse, error) {
+	return nil, errNoRoute
+}
+
+func TestRefusal_ATestDoubleIsNoGateway(t *testing.T) {
+	c := clientv3.NewCtxClient(t.Context())
+	c.Lease = stubLease{}
+	s, err := concurrency.NewSession(c)
+	require.NoError(t, err)
+	require.ErrorIs(t, s.Close(), errNoRoute)
+}
+
 func TestRefusal_NoRouteIsAnOutage(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t := b.T()
