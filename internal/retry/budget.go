@@ -29,6 +29,7 @@ type budget struct {
 	responded time.Time     // when it came
 
 	lastSpent [purposes]time.Time // when the last extra request was sent
+	lastEarly time.Time           // when the last early hedge was sent
 }
 
 // A Purpose says what a request is for. Each has free requests of its own, see [budget.spend].
@@ -77,17 +78,20 @@ func (b *budget) spend(ctx context.Context, began time.Time, least, most time.Du
 	return false
 }
 
-// awaitToken waits for a token and takes it. It returns false if ctx is done first.
-func (b *budget) awaitToken(ctx context.Context) bool {
-	if ctx.Err() != nil {
-		return false
-	}
+// trySpendEarly reports whether an early hedge may be sent, and takes a token for it if there is one. An idle client earns
+// tokens too slowly to rely on them, so a hedge is free if there has been none for the given pause.
+func (b *budget) trySpendEarly(pause time.Duration) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
 	select {
 	case b.spent <- struct{}{}:
-		return true
-	case <-ctx.Done():
-		return false
+	default:
+		if time.Since(b.lastEarly) < pause {
+			return false
+		}
 	}
+	b.lastEarly = time.Now()
+	return true
 }
 
 // trySpend takes a token or a free request. If there is neither, it returns the positive time until

@@ -38,6 +38,22 @@ func TestObserverHedge_PassesAFrozenMember(t *testing.T) {
 	})
 }
 
+func TestObserverHedge_ComesBackAfterASlowRead(t *testing.T) {
+	eachAudience(t, func(a *audience) {
+		a.network.SetRoundTrip(virtual.RoundTrip{Min: 2 * time.Second, Max: 2 * time.Second})
+		a.remove(0)
+		a.Sleep(5 * time.Second)
+		a.requireSeen("1")
+		a.network.SetRoundTrip(virtual.RoundTrip{})
+		a.Sleep(time.Minute)
+
+		a.faults.HoldAnswer(fault.Txn, 1)
+		a.remove(1)
+		a.Sleep(time.Second)
+		a.requireSeen("2")
+	})
+}
+
 func TestObserverHedge_StopsOnASlowServer(t *testing.T) {
 	t.Parallel()
 	const observers, changes = 20, 6
