@@ -160,7 +160,8 @@ func (c *candidacy) outcomeOfFailure(ctx context.Context, err error) roundOutcom
 // usesGivenLease reports whether sessions are opened with the lease of [WithLease].
 func (c *candidacy) usesGivenLease() bool { return c.options.lease.ID != v3.NoLease }
 
-// closeSession closes the session of a round. If etcd does not respond quickly, the next round revokes the lease.
+// closeSession closes the session of a round. If etcd does not respond quickly, the lease is left to the next
+// round, or else to expire.
 func (c *candidacy) closeSession(ctx context.Context, l *lease.Lease, t *term) {
 	// Lead may already have spent lock.CleanupWait of the second in which RunLeader has to return.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lock.CleanupWait*3/4)
