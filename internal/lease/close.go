@@ -91,7 +91,7 @@ func (l *Lease) CloseAndLetExpire(grace time.Duration) {
 }
 
 // Drain ends the session and returns at once. The keys of its holders stay while they stop their work, and then the
-// owner calls [Lease.CloseAndRevoke]. So no other client can take the lease over, even if it was disclosed, and
+// owner calls [Lease.CloseAndRevoke]. So no other client may take the lease over, even if it was disclosed, and
 // releases and failed calls go on deleting their keys.
 func (l *Lease) Drain() {
 	l.drained.Store(true) // first, because the calls that are about to fail ask MayBeHandedOn
