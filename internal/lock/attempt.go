@@ -15,21 +15,20 @@ type attempt struct {
 	queue snapshot // the latest; after an error, only its [footprint] counts
 }
 
-// A footprint is what the responses so far say about the attempt's key. Requests without a response don't count, because
-// the [sweeper] is told of those when they fail.
+// A footprint is what an attempt knows about its key.
 type footprint int
 
 const (
-	noKey       footprint = iota
-	possibleKey           // a request may have put the key, and the sweeper does not know of it
-	knownTicket           // the key has the ticket [snapshot.mine]
+	noKey       footprint = iota // if a join without a response has put it after all, the [sweeper] has been told
+	possibleKey                  // a request may have put the key, and abandon has to tell the sweeper
+	knownTicket                  // the key has the ticket [snapshot.mine]
 )
 
 func (s *snapshot) footprint() footprint {
 	switch {
-	case s.mine != Ticket{}:
+	case s.mine.Rev != 0:
 		return knownTicket
-	case s.keyInDoubt:
+	case s.keyInDoubt, s.mine.Key != "": // a test double may respond without a revision
 		return possibleKey
 	default:
 		return noKey
@@ -79,7 +78,7 @@ func (a *attempt) fail(ctx context.Context, err error) error {
 	return a.lease().Verify(ctx)
 }
 
-// mustDeleteDespiteLoss reports whether an attempt that has lost its key or its lease may still block others.
+// mustDeleteDespiteLoss reports whether an attempt that has lost its key or its lease still has to delete its ticket.
 func (a *attempt) mustDeleteDespiteLoss() bool {
 	switch l := a.lease(); {
 	case a.more != nil:
@@ -87,20 +86,20 @@ func (a *attempt) mustDeleteDespiteLoss() bool {
 	case a.lossCause() == lease.ErrDeadline:
 		return true // the lease may outlive the deadline
 	case l.Closed():
-		return !l.MayBeHandedOn() // it may outlive that too, but a successor may be waiting with the ticket
+		return !l.MayBeHandedOn() // the lease may outlive Close, but a successor may be waiting with the ticket
 	default:
 		return false
 	}
 }
 
-// forgetTicket leaves abandon nothing to delete.
+// forgetTicket keeps abandon from deleting the attempt's ticket.
 func (a *attempt) forgetTicket() {
 	t := a.queue.mine
 	a.queue.mine = Ticket{}
 	a.queue.keyInDoubt = false
 
 	// If the session goes on, its other calls must not use the ticket.
-	if t != (Ticket{}) && a.lossCause() == ErrKeyDeleted {
+	if t.Rev != 0 && a.lossCause() == ErrKeyDeleted {
 		a.session.updateKey(t.Key, func(k *sharedKey) { k.end(t.Rev) })
 		a.expectOlderTicket(t)
 	}

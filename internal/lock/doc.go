@@ -25,8 +25,8 @@
 // which decide who owns, it sends no requests. keytable.go keeps those decisions for each key, history.go
 // what remains of them afterwards, and heldticket.go counts who holds a ticket.
 //
-// What needs only the lease and its keys is a method of [Session], and what needs only the names is one of
-// [queues]. A participant has both, and takes the steps of a lock.
+// A [Session] has the lease and the state of its keys, and [queues] has the names of a lock.
+// A participant has both, and takes the steps of a lock.
 //
 // join.go puts the key, waiter.go waits, losswatcher.go notices the loss of a lock, and release.go deletes the ticket.
 // sharing.go says which of them share requests. leftover.go, search.go and sweep.go find leftovers, and cleanup.go

@@ -4,9 +4,9 @@ import "example.com/etcd/concurrency/internal/contexts"
 
 // A hold is the ref of a [Handle], with the context that ends with it. The mutex of the handle guards it.
 //
-// It is empty at first, active after an acquisition, and releasing from the call of Unlock until a server has confirmed
-// that. A loss that is noticed in the background cancels the context but leaves the hold active, so that Unlock has a key
-// to delete. Only [Handle.owns] says whether the lock is still owned.
+// It is empty at first, active after an acquisition, and releasing from the call of Unlock until that needs no
+// repetition. A loss that is noticed in the background cancels the context but leaves the hold active, so that Unlock has
+// a key to delete. Only [Handle.owns] says whether the lock is still owned.
 type hold struct {
 	ref       *ref // nil if the hold is empty
 	releasing bool

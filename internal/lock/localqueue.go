@@ -89,7 +89,7 @@ func (q *localQueues) enqueue(c *localCall) (isFirst bool) {
 		return true
 	}
 
-	c.reserveTicket() // under the mutex, so that the first call can't leave in between
+	c.reserveTicket()
 	c.trace.WaitingLocally()
 	c.isFirst = make(chan struct{})
 	return false

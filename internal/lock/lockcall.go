@@ -45,12 +45,12 @@ func (c *lockCall) run(ctx context.Context, take func() error) (err error) {
 	err = context.Canceled // in case a hook or the client panics
 	defer func() { c.finish(err) }()
 	for {
-		err := c.joinAndTake(ctx, take)
-		if err == nil {
+		failure := c.joinAndTake(ctx, take)
+		if failure == nil {
 			return nil
 		}
-		if !c.mustJoinAgain(err) {
-			return c.fail(ctx, err)
+		if !c.mustJoinAgain(failure) {
+			return c.fail(ctx, failure)
 		}
 		c.queue = snapshot{}
 	}
@@ -68,7 +68,8 @@ func (c *lockCall) finish(err error) {
 	} else {
 		c.abandon(c.waits()).wait(context.Background(), c.lease())
 	}
-	c.lastTicket, c.queue = c.queue.mine, snapshot{}
+	c.lastTicket = c.queue.mine
+	c.queue = snapshot{}
 }
 
 func (c *lockCall) joinAndTake(ctx context.Context, take func() error) error {

@@ -17,11 +17,11 @@ type snapshot struct {
 	rule       Rule
 	prefix     string
 	mine       Ticket
-	keyInDoubt bool               // there is no mine, but the key may exist; see [possibleKey]
 	ahead      []Ticket           // tickets ahead of mine, the newest first; the oldest of many are left out
 	ownReaders []Ticket           // the readers of the session, if a join has read them
 	complete   bool               // no ticket that could block mine is left out
 	alone      bool               // a join has found mine, and no other key in the queue
+	keyInDoubt bool               // there is no mine, but the key may exist; see [possibleKey]
 	header     *pb.ResponseHeader // of that revision
 }
 
