@@ -141,11 +141,17 @@ func (e *Entry) Release(ctx context.Context, next *Entry) (loss, err error) {
 	trace := e.traceDeletion(t)
 	d := deletion{outcome: unconfirmed, pending: true} // in case the client panics
 	defer func() { e.finishRelease(ctx, d, trace) }()
-	if next != nil && next.joinInPlaceOf(ctx, &e.held) {
+
+	handedOver := false
+	if next != nil {
+		handedOver = next.joinInPlaceOf(ctx, &e.held)
+	}
+	if handedOver {
 		d = deletion{outcome: deleted}
 	} else {
 		d = e.deleteHeld(ctx, e.sharing, &e.held, afterWork)
 	}
+
 	if d.outcome == keyWasGone || d.outcome == leaseWasLost && e.lossCause() == lease.ErrLeaseGone {
 		ctx, cancel := context.WithTimeout(ctx, CleanupWait)
 		defer cancel()
@@ -182,12 +188,17 @@ func (e *Entry) joinInPlaceOf(ctx context.Context, former *heldTicket) (applied 
 	if r.Err != nil || r.Refused {
 		return false
 	}
+
 	e.queue = e.txn.afterPut(r.Header, r.Responses[1:])
-	switch v, _ := e.session.judgeJoin(e.queue.mine, true, version); {
-	case v == mustDelete:
+	v, _ := e.session.judgeJoin(e.queue.mine, true, version)
+	switch v {
+	case mustDelete:
 		e.cleanUp(e.queue.mine)
-	case v == accepted && len(e.cleanUpLeftovers(ctx, e.queue.ahead)) == 0:
-		e.setJoined()
+	case accepted:
+		leftovers := e.cleanUpLeftovers(ctx, e.queue.ahead)
+		if len(leftovers) == 0 {
+			e.setJoined()
+		}
 	}
 	return true
 }
