@@ -64,6 +64,10 @@ func (d demo) electLeaders(ctx context.Context) error {
 	err := parallel(replicas, func(replica int) error {
 		self := fmt.Sprint("replica ", replica)
 		work := func(ctx context.Context, leader *concurrency.Election) error {
+			if err := ctx.Err(); err != nil {
+				return err // it was elected just as the last leader stopped all replicas
+			}
+
 			d.Printf("  %s leads (fencing token %d)", self, leader.Rev())
 			if terms.Add(1) > failovers {
 				stop()
