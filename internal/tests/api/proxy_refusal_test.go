@@ -22,9 +22,9 @@ import (
 var errNoRoute = status.Error(codes.Unimplemented, "")
 
 // behindRefusingGateway returns a client whose requests fail with err while refusing is set. Streams go on.
-func behindRefusingGateway(b *virtual.Bubble, err error) (c *clientv3.Client, refusing *atomic.Bool) {
+func behindRefusingGateway(b *virtual.Bubble, err error) (c *clientv3.Client, network *virtual.Network, refusing *atomic.Bool) {
 	refusing = new(atomic.Bool)
-	c, _ = b.Client("behind a gateway", grpc.WithChainUnaryInterceptor(func(
+	c, network = b.Client("behind a gateway", grpc.WithChainUnaryInterceptor(func(
 		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 	) error {
 		if refusing.Load() {
@@ -32,7 +32,7 @@ func behindRefusingGateway(b *virtual.Bubble, err error) (c *clientv3.Client, re
 		}
 		return invoke(ctx, method, req, reply, cc, opts...)
 	}))
-	return c, refusing
+	return c, network, refusing
 }
 
 func TestRefusal_EndsOnlyIfConclusive(t *testing.T) {
@@ -52,7 +52,7 @@ func TestRefusal_EndsOnlyIfConclusive(t *testing.T) {
 			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 				t := b.T()
 				ctx := t.Context()
-				c, refusing := behindRefusingGateway(b, refusal)
+				c, _, refusing := behindRefusingGateway(b, refusal)
 				holder := concurrency.NewMutex(session(t, c), "lock")
 				require.NoError(t, holder.Lock(ctx))
 
@@ -108,7 +108,7 @@ func TestRefusal_LeavesAWaiterItsWatch(t *testing.T) {
 		outside, _ := b.Client("outside")
 		holder := concurrency.NewMutex(session(t, outside), "lock")
 		require.NoError(t, holder.Lock(t.Context()))
-		c, refusing := behindRefusingGateway(b, errRateLimit)
+		c, _, refusing := behindRefusingGateway(b, errRateLimit)
 		waiting := startBlocked(t, t.Context(), concurrency.NewMutex(session(t, c), "lock").Lock)
 		b.Sleep(time.Second)
 
@@ -127,7 +127,7 @@ func TestRefusal_LeavesAWaiterItsWatch(t *testing.T) {
 func TestRefusal_EndsAHoldIfItLasts(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t := b.T()
-		c, refusing := behindRefusingGateway(b, errRateLimit)
+		c, _, refusing := behindRefusingGateway(b, errRateLimit)
 		holder := concurrency.NewMutex(session(t, c), "lock")
 		require.NoError(t, holder.Lock(t.Context()))
 		held := holder.Ctx()
@@ -138,6 +138,26 @@ func TestRefusal_EndsAHoldIfItLasts(t *testing.T) {
 		refusing.Store(false)
 		b.Sleep(time.Second)
 		require.ErrorIs(t, context.Cause(held), errRateLimit)
+	})
+}
+
+func TestRefusal_EndsAHoldWhoseWatchHasAGap(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		outside, _ := b.Client("outside")
+		c, network, refusing := behindRefusingGateway(b, errRateLimit)
+		holder := concurrency.NewMutex(session(t, c), "lock")
+		require.NoError(t, holder.Lock(t.Context()))
+		held := holder.Ctx()
+		b.Sleep(time.Second)
+
+		refusing.Store(true)
+		network.Cut()
+		_, err := outside.Delete(t.Context(), "lock/", clientv3.WithPrefix())
+		require.NoError(t, err)
+		b.Sleep(2 * time.Second)
+		refusing.Store(false)
+		require.Error(t, held.Err())
 	})
 }
 
@@ -167,7 +187,7 @@ func TestRefusal_ATestDoubleIsNoGateway(t *testing.T) {
 func TestRefusal_NoRouteIsAnOutage(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t := b.T()
-		c, refusing := behindRefusingGateway(b, errNoRoute)
+		c, _, refusing := behindRefusingGateway(b, errNoRoute)
 		refusing.Store(true)
 		_, err := concurrency.NewSession(c, concurrency.WithTTL(5))
 		require.ErrorIs(t, err, context.DeadlineExceeded)
@@ -189,7 +209,7 @@ func TestRefusal_NoRouteIsAnOutage(t *testing.T) {
 func TestRefusal_NoRouteIsNoTestDouble(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t := b.T()
-		c, refusing := behindRefusingGateway(b, errNoRoute)
+		c, _, refusing := behindRefusingGateway(b, errNoRoute)
 		counted(t, c)
 		given := granted(t, c, 30)
 		refusing.Store(true)
