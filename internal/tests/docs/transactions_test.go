@@ -20,14 +20,16 @@ import (
 
 // The lines between "recipe" and "end" are those of transactions.md.
 
-func transferOnce(stm concurrency.STM, id string) error {
+func transferOnce(stm concurrency.STM, id string) error { return applyOnce(stm, id, increment) }
+
+func applyOnce(stm concurrency.STM, id string, apply func(concurrency.STM) error) error {
 	// recipe
 	if stm.Get("transfers/"+id) != "" {
 		return nil // an earlier commit was applied
 	}
 	stm.Put("transfers/"+id, "done")
 	// end
-	return increment(stm)
+	return apply(stm)
 }
 
 func underALock(
