@@ -17,7 +17,7 @@ import (
 )
 
 func checkpoint(ctx context.Context, e *concurrency.Election, value string) error {
-	const key = "checkpoints/cleaner" // below the election's name, it would keep everybody from leading
+	const key = "checkpoints/cleaner" // must not be below the election's name, where it would count as a candidate
 	for timeout := 2 * time.Second; ctx.Err() == nil; timeout = min(2*timeout, time.Minute) {
 		attempt, cancel := context.WithTimeout(ctx, timeout)
 		_, err := concurrency.NewSTM(e.Session().Client(), func(stm concurrency.STM) error {
