@@ -54,19 +54,22 @@ func printOverview(out io.Writer, o options, rows []row) {
 // printSummary writes a table for each of the named events, with the failed calls and the locks that were
 // lost or left held under the first load.
 func printSummary(out io.Writer, names []string, o options, rows []row) error {
-	for _, name := range names {
+	for i, name := range names {
+		if i > 0 {
+			fmt.Fprintln(out)
+		}
+
 		ofEvent := slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.event.name != name || r.load != o.loads[0] })
 		if len(ofEvent) == 0 {
 			return fmt.Errorf("no results for the event %q", name)
 		}
 		first := ofEvent[0]
-		fmt.Fprintf(out, "| %s | failed calls of %d | locks lost | locks left held |\n|---|--:|--:|--:|\n",
-			first.event.title, len(first.latencies))
+		fmt.Fprintf(out, "| %s | failed calls of %d | locks lost while in use | locks still held %g s after the last call |\n",
+			first.event.title, len(first.latencies), grace.Seconds())
+		fmt.Fprintln(out, "|---|--:|--:|--:|")
 		for _, r := range ofEvent {
 			fmt.Fprintf(out, "| %s | %d | %d | %d |\n", r.subject.title, r.failedAcquisitions+r.failedWork, r.locksLost, r.leftHeld)
 		}
-		fmt.Fprintln(out)
 	}
-	fmt.Fprintf(out, leftHeldLegend, grace.Seconds())
 	return nil
 }

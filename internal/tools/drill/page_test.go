@@ -38,12 +38,10 @@ func TestUpdatePage(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, foreign+`<!-- drill storm -->
 
-| A storm | failed calls of 3 | locks lost | locks left held |
+| A storm | failed calls of 3 | locks lost while in use | locks still held 3 s after the last call |
 |---|--:|--:|--:|
 | a hut | 2 | 0 | 1 |
 | a house | 0 | 0 | 0 |
-
-A lock is left held if a key from before the fault's end is still there 3 s after all calls have returned.
 
 <!-- end -->
 `+foreign, page)
