@@ -19,6 +19,8 @@
 //	PATTERN UNIT the label of the row
 //	-->
 //	<!-- end -->
+//
+// The libraries are either ways to lock, such as Locks.Do, or only "here", for this package as a whole.
 package main
 
 import (

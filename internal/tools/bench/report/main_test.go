@@ -96,3 +96,11 @@ func TestUpdate_RejectsInvalidSummary(t *testing.T) {
 		require.NoFileExists(t, "page.txt")
 	}
 }
+
+func TestUpdate_SummaryOfWholePackagesNamesNoMutex(t *testing.T) {
+	newPage(t, "<!-- summary here\ncounter ops/s a counter\n-->\n<!-- end -->\n")
+	page := publish(t, prefix+"1/lib=upstream 1 10 ops/s\n"+
+		"BenchmarkTransactions/work=counter/lib=upstream 1 10 ops/s\n"+
+		"BenchmarkTransactions/work=counter/lib=here 1 30 ops/s\n")
+	require.Contains(t, page, "| | upstream | this package |\n|---|---:|---:|\n| a counter | 10 | 30 (3×) |\n")
+}

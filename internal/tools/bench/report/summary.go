@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -16,7 +17,7 @@ func fillSummaries(page string, all workloads) (string, error) {
 		m := summaryBlock.FindStringSubmatch(old)
 		begin, libs, rows, end := m[1], strings.Fields(m[2]), m[3], m[4]
 		var out strings.Builder
-		fmt.Fprintf(&out, "| | upstream's `Mutex` | `%s` |\n|---|---:|%s\n", strings.Join(libs, "` | `"), strings.Repeat("---:|", len(libs)))
+		fmt.Fprintf(&out, "| | %s |\n|---|---:|%s\n", summaryHeads(libs), strings.Repeat("---:|", len(libs)))
 		for spec := range strings.Lines(rows) {
 			row, err := summaryRow(spec, libs, all)
 			errs = append(errs, err)
@@ -25,6 +26,15 @@ func fillSummaries(page string, all workloads) (string, error) {
 		return begin + "\n" + out.String() + "\n" + end
 	})
 	return page, errors.Join(errs...)
+}
+
+// summaryHeads returns the heads of the columns with figures. The library "here" runs the same calls
+// as upstream. The others are ways to lock, which are compared with upstream's Mutex.
+func summaryHeads(libs []string) string {
+	if slices.Equal(libs, []string{"here"}) {
+		return "upstream | this package"
+	}
+	return "upstream's `Mutex` | `" + strings.Join(libs, "` | `") + "`"
 }
 
 // summaryRow returns the row for a line of the form "PATTERN UNIT label".
