@@ -45,8 +45,9 @@ var transactions = map[string]func(s stm, number int64){
 	},
 }
 
-// BenchmarkTransactions lets 32 goroutines of one client run transactions that conflict.
+// BenchmarkTransactions lets 32 goroutines of one client run transactions, with and without conflicts.
 func BenchmarkTransactions(b *testing.B) {
+	goroutines := scaled(32)
 	setups := map[string]Setup{single.Name: single, durable.Name: durable}
 	each(b, "cluster", []string{single.Name, durable.Name}, func(b *testing.B, setup string) {
 		c := startCluster(b, setups[setup])
@@ -55,13 +56,24 @@ func BenchmarkTransactions(b *testing.B) {
 				compare(b, libraries, func(b *testing.B, lib library) {
 					client := c.withRTT(rtt).client(b)
 					var numbers atomic.Int64
-					c.throughput(b, scaled(32), func(int) error {
+					c.throughput(b, goroutines, func(int) error {
 						number := numbers.Add(1)
 						return lib.transact(client, func(s stm) { transactions[work](s, number) })
 					})
 				})
 			})
+			b.Run("work=disjoint", func(b *testing.B) { compareDisjoint(b, c.withRTT(rtt), goroutines) })
 		})
+	})
+}
+
+// compareDisjoint lets each goroutine increment a key of its own.
+func compareDisjoint(b *testing.B, c cluster, goroutines int) {
+	alternate(b, c, goroutines, libraries, func(b *testing.B, lib library) operation {
+		client := c.client(b)
+		return func(worker int) error {
+			return lib.transact(client, func(s stm) { add(s, fmt.Sprint("counter/", worker)) })
+		}
 	})
 }
 
