@@ -19,6 +19,8 @@ var (
 	single   = Setup{Name: "single", Members: 1}
 	durable  = Setup{Name: "durable", Members: 3, Fsync: true}
 	password = Setup{Name: "password", Members: 1, Password: true}
+
+	durablePassword = Setup{Name: "durable-password", Members: 3, Fsync: true, Password: true}
 )
 
 // cluster is the parent's view of a [Host].

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
 	upstream "go.etcd.io/etcd/client/v3/concurrency"
 
 	"example.com/etcd/concurrency"
@@ -16,11 +17,13 @@ const fleetElection = "election"
 // A program is what each replica of a fleet runs.
 type program struct {
 	name string
+	// configure changes the configuration of the client. It is nil for a plain client.
+	configure func(*clientv3.Config)
 	// prepare sets r.leader. The function that it returns campaigns, and leads until its context ends.
 	prepare func(r *replica, observe bool) func(context.Context) error
 }
 
-var programs = []program{{theirs.name, campaignAndObserve}, {ours.name, runLeader}}
+var programs = []program{{name: theirs.name, prepare: campaignAndObserve}, {name: ours.name, prepare: runLeader}}
 
 func (r *replica) lead(ctx context.Context) error {
 	r.leading.Store(true)

@@ -14,11 +14,12 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
-// A fleet is a set of replicas in one election, and the server that they have to themselves.
+// A fleet is a set of replicas in one election, and the cluster that they have to themselves.
 type fleet struct {
 	program     program
 	size        int
 	observe     bool
+	anyLeader   bool // the fleet may settle with another leader than the first replica
 	cluster     cluster
 	emptyMemory float64      // of the server, before the first replica
 	replicas    []*replica   // in the order of the queue
@@ -37,8 +38,8 @@ type replica struct {
 	running *etcdtest.Call
 }
 
-func newFleet(b *testing.B, p program, size int, observe bool) *fleet {
-	f := &fleet{program: p, size: size, observe: observe, cluster: startCluster(b, single)}
+func newFleet(b *testing.B, s Setup, p program, size int, observe bool) *fleet {
+	f := &fleet{program: p, size: size, observe: observe, cluster: startCluster(b, s)}
 	f.emptyMemory = f.cluster.liveMemory(b)
 	b.Cleanup(func() {
 		for _, r := range f.replicas { // first, so that the leadership isn't handed through the whole queue
@@ -46,6 +47,8 @@ func newFleet(b *testing.B, p program, size int, observe bool) *fleet {
 		}
 		for _, r := range f.replicas {
 			r.cancel()
+		}
+		for _, r := range f.replicas {
 			<-r.running.Done()
 		}
 	})
@@ -87,9 +90,15 @@ func (f *fleet) add(b *testing.B) {
 	r := &replica{id: strconv.Itoa(f.started), link: link{events: &f.events}}
 	config := etcdtest.ClientConfig(f.cluster.admin.Endpoints()...)
 	config.DialOptions = r.link.dialOptions()
+	config.Username = f.cluster.user
+	config.Password = f.cluster.user
+	if f.program.configure != nil {
+		f.program.configure(&config)
+	}
 	var err error
 	r.client, err = clientv3.New(config)
 	require.NoError(b, err)
+
 	var ctx context.Context
 	ctx, r.cancel = context.WithCancel(context.Background()) // b's would end before the clients are closed
 	run := f.program.prepare(r, f.observe)
@@ -122,7 +131,7 @@ func (f *fleet) await(b *testing.B, r *replica) {
 // settled reports whether a replica leads or waits as it should, knows the leader if it observes, and
 // expects no response. With either library, it takes at least one watch to wait, and one to observe.
 func (f *fleet) settled(r *replica) bool {
-	leader := f.replicas[0]
+	leader := f.leader()
 	var watches int64
 	if r != leader {
 		watches++
@@ -132,6 +141,18 @@ func (f *fleet) settled(r *replica) bool {
 	}
 	return r.leading.Load() == (r == leader) && (!f.observe || r.leader() == leader.id) &&
 		r.link.watches.Load() >= watches && r.link.requests.Load() == 0
+}
+
+// leader returns the replica that all have to agree on.
+func (f *fleet) leader() *replica {
+	if f.anyLeader {
+		for _, r := range f.replicas {
+			if r.leading.Load() {
+				return r
+			}
+		}
+	}
+	return f.replicas[0]
 }
 
 func (f *fleet) memoryPerReplica(b *testing.B) float64 {

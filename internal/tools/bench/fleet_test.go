@@ -32,11 +32,17 @@ type phase struct {
 	repeats int
 }
 
+var (
+	starting     = phase{"the fleet starts", func(f *fleet, b *testing.B) { f.start(b, brief(startPeriod)) }, longTail, 1}
+	idling       = phase{"30 idle seconds", nil, 30 * time.Second, 1}
+	reconnecting = phase{"all reconnect", (*fleet).disconnect, longTail, 1}
+)
+
 var phases = []phase{
-	{"the fleet starts", func(f *fleet, b *testing.B) { f.start(b, brief(startPeriod)) }, longTail, 1},
-	{"30 idle seconds", nil, 30 * time.Second, 1},
+	starting,
+	idling,
 	{"20 standbys are replaced", func(f *fleet, b *testing.B) { f.replace(b, scaled(20), brief(2*time.Second)) }, shortTail, 1},
-	{"all reconnect", (*fleet).disconnect, longTail, 1},
+	reconnecting,
 	// What a change causes after its tail counts for the next one.
 	{"the leader changes", (*fleet).stopLeader, 250 * time.Millisecond, leaderChanges},
 }
@@ -66,7 +72,7 @@ func BenchmarkScaleFleet(b *testing.B) {
 func compareFleets(b *testing.B, n int, observe bool, phases []phase) {
 	var fleets []*fleet
 	for _, i := range rand.Perm(len(programs)) {
-		fleets = append(fleets, newFleet(b, programs[i], n, observe))
+		fleets = append(fleets, newFleet(b, single, programs[i], n, observe))
 	}
 	for _, p := range phases {
 		turn := 1
@@ -130,10 +136,14 @@ func (c *phaseCost) read(b *testing.B, f *fleet) {
 	c.readings = append(c.readings, reading{time.Now(), f.cluster.usage(b).CPU, f.events.Load()})
 }
 
+func (c phaseCost) elapsed() time.Duration {
+	return c.readings[len(c.readings)-1].at.Sub(c.readings[0].at)
+}
+
 func (c phaseCost) report(b *testing.B) {
 	repeats := len(c.readings) - 1
 	first, last := c.readings[0], c.readings[repeats]
-	b.ReportMetric(float64(last.at.Sub(first.at))/float64(repeats), "ns/op")
+	b.ReportMetric(float64(c.elapsed())/float64(repeats), "ns/op")
 	b.ReportMetric(float64(last.serverCPU-first.serverCPU)/float64(repeats), "server-ns/op")
 	b.ReportMetric(float64(last.events-first.events)/float64(repeats), "events/op")
 	if repeats > 1 {
