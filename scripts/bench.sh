@@ -32,8 +32,8 @@ if [ "${BASE:-}" ]; then
 	# The library of that commit, with today's benchmarks, test servers and dependencies.
 	tree=$out/base
 	rm -rf "$tree" && mkdir -p "$tree"
-	git archive "$BASE" -- . ":!$module" ':!internal/etcdtest' | tar -xC "$tree"
-	tar -c go.mod go.sum internal/etcdtest $module | tar -xC "$tree"
+	git archive "$BASE" -- . ":!$module" ':!internal/etcdtest' | tar -xf - -C "$tree"
+	tar -cf - go.mod go.sum internal/etcdtest $module | tar -xf - -C "$tree"
 	grep -q '^func NewLocks' "$tree"/*.go || rm -f "$tree/$module/locks_test.go"
 	grep -q '^func WithStatus' "$tree"/*.go || rm -f "$tree/$module"/fleet*_test.go
 	build "$tree" base

@@ -13,7 +13,7 @@ theirs=$(go list -C "$etcd" -mod=mod -m all | sort)
 
 status=0
 for module; do
-	join <(echo "$theirs") <(grep -E '^\s+[a-z].* v[0-9]' "$module/go.mod" | awk '{print $1, $2}' | sort) |
+	join <(echo "$theirs") <(grep -E '^[[:space:]]+[a-z].* v[0-9]' "$module/go.mod" | awk '{print $1, $2}' | sort) |
 		awk -v file="$module/go.mod" '$2 != $3 { print file ": " $1 " is " $3 ", but etcd needs " $2; bad = 1 } END { exit bad }' ||
 		status=1
 done

@@ -1,6 +1,6 @@
 //go:build check
 
-// Package install follows docs/install.md. `make installation` runs it.
+// Package install follows docs/install.md and docs/migration.md. `make installation` runs it.
 package install
 
 import (
