@@ -28,18 +28,35 @@ func main() {
 	log.SetPrefix("module: ")
 	repository := flag.String("repository", "", "the folder of the repository")
 	version := flag.String("version", "", "the tag, such as v0.1.0; without it, HEAD gets a pseudo-version")
-	to := flag.String("to", "", "the folder to write to")
+	to := flag.String("to", "", "the folder to write to; a relative path starts at the repository")
 	flag.Parse()
 	if *repository == "" || *to == "" {
 		log.Fatal("-repository and -to are required")
 	}
-	paths, err := write(*repository, *version, *to)
+	folder, err := resolve(*repository, *to)
+	if err != nil {
+		log.Fatal(err)
+	}
+	paths, err := write(*repository, *version, folder)
 	if err != nil {
 		log.Fatal(err)
 	}
 	for _, path := range paths {
-		fmt.Printf("%s is in %s\n", path, *to)
+		fmt.Printf("%s is in %s\n", path, folder)
 	}
+}
+
+// resolve returns the folder that a user in dir means by path.
+func resolve(dir, path string) (string, error) {
+	// Unlike bash, zsh doesn't expand the tilde in `make module TO=~/goproxy`.
+	if first, rest, _ := strings.Cut(path, "/"); first == "~" {
+		home, err := os.UserHomeDir()
+		return filepath.Join(home, rest), err
+	}
+	if filepath.IsAbs(path) {
+		return path, nil
+	}
+	return filepath.Join(dir, path), nil
 }
 
 // write adds the version of the module and of its adapters to the folder, and returns them as path@version.
@@ -168,7 +185,7 @@ func extract(repository, tag, dir string) error {
 	if err != nil {
 		return err
 	}
-	tar := exec.Command("tar", "-x", "-C", dir)
+	tar := exec.Command("tar", "-xf", "-", "-C", dir)
 	tar.Stdin, tar.Stderr = bytes.NewReader(archive), os.Stderr
 	if err := tar.Run(); err != nil {
 		return fmt.Errorf("%v: %w", tar, err)
