@@ -36,6 +36,7 @@ if [ "${BASE:-}" ]; then
 	tar -cf - go.mod go.sum internal/etcdtest $module | tar -xf - -C "$tree"
 	grep -q '^func NewLocks' "$tree"/*.go || rm -f "$tree/$module/locks_test.go"
 	grep -q '^func WithStatus' "$tree"/*.go || rm -f "$tree/$module"/fleet*_test.go
+	[ -d "$tree/failover" ] || rm -f "$tree/$module/fleet_service_test.go"
 	build "$tree" base
 fi
 build . results
