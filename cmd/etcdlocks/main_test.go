@@ -3,6 +3,8 @@ package main
 import (
 	"bytes"
 	"fmt"
+	"os"
+	"os/exec"
 	"regexp"
 	"strings"
 	"sync"
@@ -16,7 +18,24 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m, etcdtest.IgnoreServer()...) }
+func TestMain(m *testing.M) {
+	// Otherwise the command would use the developer's settings for etcdctl, and so the developer's cluster.
+	for _, entry := range os.Environ() {
+		name, _, _ := strings.Cut(entry, "=")
+		if strings.HasPrefix(name, "ETCDCTL_") {
+			os.Unsetenv(name)
+		}
+	}
+	goleak.VerifyTestMain(m, etcdtest.IgnoreServer()...)
+}
+
+func TestExportedVariablesDoNotReachTests(t *testing.T) {
+	cmd := exec.Command(os.Args[0], "-test.v", "-test.run=^TestOptions_AsForEtcdctl$")
+	cmd.Env = append(os.Environ(), "ETCDCTL_COMMAND_TIMEOUT=no")
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	require.Contains(t, string(out), "--- PASS")
+}
 
 // cluster starts an etcd for run to find.
 func cluster(t *testing.T) *clientv3.Client {

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -52,9 +53,15 @@ func (c *Cluster) launchProcess(i int) (server, error) {
 	}
 	defer out.Close() // the child has its own
 	p.cmd = exec.Command(c.binary, args...)
+	p.cmd.Env = slices.DeleteFunc(os.Environ(), setsFlag)
 	p.cmd.Stdout, p.cmd.Stderr = out, out
 	DieWithParent(p.cmd)
 	return p, p.run()
+}
+
+// setsFlag reports whether etcd takes an entry of the environment for a flag. It refuses to start if it is given both.
+func setsFlag(entry string) bool {
+	return strings.HasPrefix(entry, "ETCD_") && !strings.HasPrefix(entry, "ETCD_UNSUPPORTED_ARCH=")
 }
 
 // knows asks the binary for its help and looks for a flag there.
