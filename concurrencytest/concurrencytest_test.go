@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"os"
 	"runtime/metrics"
 	"testing"
 	"time"
@@ -75,6 +76,19 @@ func TestRun_LeavesTheProcessAlone(t *testing.T) {
 			ids = append(ids, id)
 		})
 	}
+}
+
+func TestRun_KeepsDataInTheTemporaryFolder(t *testing.T) {
+	dir := t.TempDir()
+	t.Setenv("TMPDIR", dir)
+	t.Setenv("TMP", dir) // for Windows
+	entries := func(t *testing.T) []os.DirEntry {
+		list, err := os.ReadDir(dir)
+		require.NoError(t, err)
+		return list
+	}
+	concurrencytest.Run(t, func(t *testing.T, _ *concurrencytest.Server) { require.Len(t, entries(t), 1) })
+	require.Empty(t, entries(t))
 }
 
 func TestRun_CleanupCanUseTheServer(t *testing.T) {

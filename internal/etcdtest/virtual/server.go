@@ -9,7 +9,6 @@ import (
 	"runtime"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -39,7 +38,7 @@ const (
 	Starting = 2 * time.Second
 
 	// segment is the size of a file of the log, of which etcd keeps two. Its default,
-	// 64 MB, is memory here.
+	// 64 MB, is too much for many servers at once.
 	segment = 2 << 20
 
 	// commits is the pause between the transactions of the backend; etcd's is 100 ms by default.
@@ -81,24 +80,15 @@ type method struct {
 	stream  grpc.StreamHandler
 }
 
-// places counts the servers of the process, which tells their folders apart.
-var places atomic.Int64
-
-// newServer makes a place for a server, in memory where the system has a folder for that. The
-// name of the folder is as long in every run, and not drawn: a name that is taken would
-// cost one draw more.
+// newServer makes a folder for a server. It avoids /dev/shm, which is small or read-only in containers.
 func newServer() (*Server, error) {
-	parent := "/dev/shm"
-	if info, err := os.Stat(parent); err != nil || !info.IsDir() {
-		parent = os.TempDir()
-	}
-	dir := filepath.Join(parent, fmt.Sprintf("virtual-%010d-%06d", os.Getpid(), places.Add(1)))
-	if err := os.RemoveAll(dir); err != nil { // of a process that was killed
+	dir, err := os.MkdirTemp("", "virtual-")
+	if err != nil {
 		return nil, err
 	}
 	s := &Server{dir: dir, started: make(chan struct{})}
 	s.capacity.turn = make(chan struct{}, 1)
-	return s, os.Mkdir(dir, 0o700)
+	return s, nil
 }
 
 // Start starts the server on the data that it had before. It returns when the server
