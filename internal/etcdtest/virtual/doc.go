@@ -19,5 +19,5 @@
 //
 // Channels, timers and contexts that are waited for have to be made inside. Every goroutine
 // has to end before the function given to [Run] returns, but for those of the server, the
-// clients and the networks, which Run ends. Failures are told to [Bubble.T].
+// clients, the networks and the library, which Run ends. Failures are told to [Bubble.T].
 package virtual

@@ -104,6 +104,7 @@ func (s *stream) receive(l *lane, over <-chan struct{}) (message, bool) {
 	for {
 		m, ok, again := l.next(s.held)
 		if ok {
+			s.n.bubble.publishClock()
 			return m, true
 		}
 		var timer <-chan time.Time

@@ -4,11 +4,15 @@ import (
 	"context"
 	"os"
 	"os/exec"
+	"runtime"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -43,6 +47,15 @@ var stuck = map[string]struct {
 		},
 		[]string{"client a began 5001 calls at one instant"},
 	},
+	"leak": { // leaves a goroutine behind that is not the library's
+		virtual.Options{AllowUnreleased: true},
+		func(b *virtual.Bubble) {
+			client, _ := b.Client("a")
+			concurrency.NewLocks(client).Acquire(context.Background(), "never released")
+			go time.Sleep(time.Second)
+		},
+		[]string{"deadlock: main bubble goroutine has exited"},
+	},
 	"blocked": { // all wait for each other
 		virtual.Options{RealTime: 5 * time.Second},
 		func(b *virtual.Bubble) { b.Server().Stop(); select {} },
@@ -51,6 +64,31 @@ var stuck = map[string]struct {
 }
 
 var outside = make(chan struct{})
+
+func TestRun_BusyIsNotStuck(t *testing.T) {
+	const still = 2 * time.Second
+	realTicks := time.Tick(100 * time.Millisecond)
+	for name, step := range map[string]func(*virtual.Bubble, *clientv3.Client){
+		"computes":               func(*virtual.Bubble, *clientv3.Client) { runtime.Gosched() },
+		"moves the clock slowly": func(b *virtual.Bubble, _ *clientv3.Client) { b.Sleep(time.Nanosecond) },
+		"only uses a stream": func(b *virtual.Bubble, client *clientv3.Client) {
+			<-client.Watch(b.T().Context(), "key", clientv3.WithCreatedNotify())
+			<-realTicks
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var done atomic.Bool
+			time.AfterFunc(2*still, func() { done.Store(true) })
+			virtual.Run(t, virtual.Options{Still: still}, func(b *virtual.Bubble) {
+				client, _ := b.Client("a")
+				for !done.Load() {
+					step(b, client)
+				}
+			})
+		})
+	}
+}
 
 // A run that gets stuck prints what every goroutine of the bubble waits for, and fails. The
 // process that does so is another one.
