@@ -96,6 +96,18 @@ func TestRun_MayEndAtAnyMoment(t *testing.T) {
 	}
 }
 
+func TestRun_MayEndWhileCloseWaitsForAHolder(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		client, _ := etcd.Client()
+		locks := concurrency.NewLocks(client)
+		if _, err := locks.Acquire(t.Context(), "never released"); err != nil {
+			t.Fatal(err)
+		}
+		go locks.Close(context.Background())
+		time.Sleep(time.Second)
+	})
+}
+
 func TestRun_EndDoesNotFireTimersOfTheTest(t *testing.T) {
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		client, _ := etcd.Client()

@@ -44,10 +44,13 @@ func (g goroutine) needsTime() bool {
 	return libraryFrame.MatchString(testFrame.ReplaceAllString(g.frames, "")) && !g.awaitsRelease()
 }
 
-// awaitsRelease reports whether g belongs to a Locks, and waits for the holders before it closes their session.
+// awaitsRelease reports whether g belongs to a Locks and waits for its holders, or is a call of Close that waits for that.
 func (g goroutine) awaitsRelease() bool {
-	return strings.Contains(g.header, "[sync.WaitGroup.Wait") &&
-		strings.Contains(g.frames, module+"/internal/broker.(*pool).")
+	pool := module + "/internal/broker.(*pool)."
+	if strings.Contains(g.frames, pool+"close(") {
+		return true
+	}
+	return strings.Contains(g.header, "[sync.WaitGroup.Wait") && strings.Contains(g.frames, pool)
 }
 
 // allAwaitRelease reports whether goroutines are left, but only because locks were not released.

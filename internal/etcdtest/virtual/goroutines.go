@@ -4,12 +4,13 @@ import (
 	"regexp"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"strings"
 )
 
 var (
 	bubbleLabel  = regexp.MustCompile(`synctest bubble \d+`)
-	blockedState = regexp.MustCompile(`\[(chan |select|sync\.|semacquire|IO wait)`)
+	blockedState = regexp.MustCompile(`\[(chan |select|sync\.|IO wait)`)
 )
 
 // goroutine is an entry of a stack dump, which is the only way to learn what the goroutines of a bubble are doing.
@@ -47,6 +48,13 @@ func (g goroutine) String() string { return g.header + "\n" + g.frames }
 
 // durablyBlocked reports whether g lets virtual time advance.
 func (g goroutine) durablyBlocked() bool { return strings.Contains(g.header, "(durable)") }
+
+// stuck reports whether the goroutines of a bubble only wait, and some for what keeps time from moving. That none is busy
+// would not suffice, because a goroutine loses its label while it helps the garbage collector.
+func stuck(all []goroutine) bool {
+	stopsTime := func(g goroutine) bool { return !g.durablyBlocked() }
+	return !slices.ContainsFunc(all, goroutine.busy) && slices.ContainsFunc(all, stopsTime)
+}
 
 // busy reports whether g is running or in a system call, or waits only for a processor or the garbage collector.
 func (g goroutine) busy() bool { return !g.durablyBlocked() && !blockedState.MatchString(g.header) }

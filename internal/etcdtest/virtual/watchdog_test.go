@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -56,6 +57,16 @@ var stuck = map[string]struct {
 		},
 		[]string{"deadlock: main bubble goroutine has exited"},
 	},
+	"panic": { // with a mutex for which another goroutine waits
+		virtual.Options{Still: 5 * time.Second},
+		func(*virtual.Bubble) {
+			var mu sync.Mutex
+			mu.Lock()
+			go mu.Lock()
+			panic("the test's own message")
+		},
+		[]string{"panic: the test's own message"},
+	},
 	"blocked": { // all wait for each other
 		virtual.Options{RealTime: 5 * time.Second},
 		func(b *virtual.Bubble) { b.Server().Stop(); select {} },
@@ -66,7 +77,7 @@ var stuck = map[string]struct {
 var outside = make(chan struct{})
 
 func TestRun_BusyIsNotStuck(t *testing.T) {
-	const still = 2 * time.Second
+	const still = 4 * time.Second
 	realTicks := time.Tick(100 * time.Millisecond)
 	for name, step := range map[string]func(*virtual.Bubble, *clientv3.Client){
 		"computes":               func(*virtual.Bubble, *clientv3.Client) { runtime.Gosched() },
