@@ -169,6 +169,10 @@ func (c command) repeat(ctx context.Context, total *workload.Report, out io.Writ
 				found++
 			}
 		}
+
+		// The violation is printed once more, because a log that is cut short may have only the end of its history.
+		first := slices.IndexFunc(total.Violations, func(v workload.Found) bool { return v.Seed == seed })
+		fmt.Fprintln(out, total.Violations[first])
 		fmt.Fprintf(out, "seed %d found it again in %d of %d tries: make virtual SEED=%d HOURS=0.01", seed, found, played, seed)
 		if c.World != "" {
 			fmt.Fprintf(out, " WORLD='%s'", c.World)
