@@ -2,7 +2,9 @@ package api_test
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -137,6 +139,63 @@ func TestRefusal_EndsAHoldIfItLasts(t *testing.T) {
 		b.Sleep(2 * time.Minute)
 		refusing.Store(false)
 		b.Sleep(time.Second)
+		require.ErrorIs(t, context.Cause(held), errRateLimit)
+	})
+}
+
+func TestRefusal_ShortOnesDoNotAddUp(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		c, _, refusing := behindRefusingGateway(b, errRateLimit)
+		holder := concurrency.NewMutex(session(t, c), "lock")
+		require.NoError(t, holder.Lock(t.Context()))
+		held := holder.Ctx()
+		b.Sleep(time.Second)
+
+		for range 5 {
+			refusing.Store(true)
+			b.Sleep(35 * time.Second) // includes an audit
+			refusing.Store(false)
+			b.Sleep(35 * time.Second)
+		}
+		require.NoError(t, context.Cause(held))
+	})
+}
+
+func TestRefusal_EndsAHoldAlthoughOtherKeysCanBeRead(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		var refusing atomic.Bool
+		c, _ := b.Client("behind a gateway", grpc.WithChainUnaryInterceptor(func(
+			ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+		) error {
+			if refusing.Load() && strings.Contains(fmt.Sprint(req), "unreadable/") {
+				return errRateLimit
+			}
+			return invoke(ctx, method, req, reply, cc, opts...)
+		}))
+		s := session(t, c)
+		holder := concurrency.NewMutex(s, "unreadable")
+		require.NoError(t, holder.Lock(t.Context()))
+		held := holder.Ctx()
+		b.Sleep(time.Second)
+
+		refusing.Store(true)
+		for i := range 12 {
+			other := concurrency.NewMutex(s, fmt.Sprint("other-", i))
+			require.NoError(t, other.Lock(t.Context()))
+
+			// The watch begins with a gap, so this key is audited at once, by itself.
+			for range 2 {
+				put, err := c.Put(t.Context(), "data", "")
+				require.NoError(t, err)
+				_, err = c.Compact(t.Context(), put.Header.Revision)
+				require.NoError(t, err)
+			}
+			require.NoError(t, other.Ctx().Err())
+			b.Sleep(10 * time.Second)
+		}
+		refusing.Store(false)
 		require.ErrorIs(t, context.Cause(held), errRateLimit)
 	})
 }
