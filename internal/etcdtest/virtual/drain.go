@@ -3,6 +3,7 @@ package virtual
 import (
 	"reflect"
 	"regexp"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"testing/synctest"
@@ -35,6 +36,10 @@ func drain() []goroutine {
 		time.Sleep(min(pause, time.Until(deadline)))
 	}
 }
+
+// panicking reports whether a cleanup runs after a panic of the test or of another cleanup. recover can't tell, because
+// a cleanup is not a deferred call.
+func panicking() bool { return strings.Contains(string(debug.Stack()), "\npanic(") }
 
 // runsTest reports whether g is the test's main goroutine, or one by which synctest waits for that.
 func (g goroutine) runsTest() bool { return strings.Contains(g.frames, "testing/synctest.") }

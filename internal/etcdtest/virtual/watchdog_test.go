@@ -57,14 +57,14 @@ var stuck = map[string]struct {
 		},
 		[]string{"deadlock: main bubble goroutine has exited"},
 	},
-	"panic": { // with a mutex for which another goroutine waits
+	"panic": {
 		virtual.Options{Still: 5 * time.Second},
-		func(*virtual.Bubble) {
-			var mu sync.Mutex
-			mu.Lock()
-			go mu.Lock()
-			panic("the test's own message")
-		},
+		func(*virtual.Bubble) { panicWithMutex() },
+		[]string{"panic: the test's own message"},
+	},
+	"panic in a cleanup": {
+		virtual.Options{Still: 5 * time.Second},
+		func(b *virtual.Bubble) { b.T().Cleanup(panicWithMutex) },
 		[]string{"panic: the test's own message"},
 	},
 	"blocked": { // all wait for each other
@@ -75,6 +75,14 @@ var stuck = map[string]struct {
 }
 
 var outside = make(chan struct{})
+
+// panicWithMutex panics while it holds a mutex for which another goroutine waits.
+func panicWithMutex() {
+	var mu sync.Mutex
+	mu.Lock()
+	go mu.Lock()
+	panic("the test's own message")
+}
 
 func TestRun_BusyIsNotStuck(t *testing.T) {
 	const still = 4 * time.Second
