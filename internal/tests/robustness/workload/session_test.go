@@ -38,3 +38,19 @@ func TestUnfoundedLosses(t *testing.T) {
 	mild = false
 	assert.True(t, lost(true, 3*time.Second, refused), "no renewal was hindered")
 }
+
+func TestUnfoundedLosses_AfterASlowGrant(t *testing.T) {
+	const life, asked = 100 * time.Second, time.Hour
+	unfounded := func(grant, roundTrip, lived time.Duration) bool {
+		r := oneNode(Plan{})
+		r.Nodes[0].SetRoundTrip(0, roundTrip)
+		s := &session{since: asked + grant, opening: grant, life: life, ttl: life}
+		r.endings = []ending{{r.Nodes[0], asked + lived, s}}
+		return len(r.unfoundedLosses()) > 0
+	}
+
+	assert.False(t, unfounded(49*time.Second, 52*time.Second, life), "no renewal could be answered in time")
+	assert.True(t, unfounded(47*time.Second, 52*time.Second, life))
+	assert.True(t, unfounded(51*time.Second, 52*time.Second, life), "NewSession had to wait for a renewal")
+	assert.True(t, unfounded(49*time.Second, 52*time.Second, 2*life), "the first renewal was answered")
+}
