@@ -39,7 +39,11 @@ func drain() []goroutine {
 
 // panicking reports whether a cleanup runs after a panic of the test or of another cleanup. recover can't tell, because
 // a cleanup is not a deferred call.
-func panicking() bool { return strings.Contains(string(debug.Stack()), "\npanic(") }
+func panicking() bool {
+	// A later Goexit, as by t.Fatal in a deferred call, has ended the panic, although its frame is still on the stack.
+	sinceGoexit, _, _ := strings.Cut(string(debug.Stack()), "\nruntime.Goexit(")
+	return strings.Contains(sinceGoexit, "\npanic(")
+}
 
 // runsTest reports whether g is the test's main goroutine, or one by which synctest waits for that.
 func (g goroutine) runsTest() bool { return strings.Contains(g.frames, "testing/synctest.") }

@@ -67,6 +67,16 @@ var stuck = map[string]struct {
 		func(b *virtual.Bubble) { b.T().Cleanup(panicWithMutex) },
 		[]string{"panic: the test's own message"},
 	},
+	"recovered panic": {
+		virtual.Options{AllowUnreleased: true},
+		func(b *virtual.Bubble) {
+			client, _ := b.Client("a")
+			concurrency.NewLocks(client).Acquire(context.Background(), "never released")
+			defer func() { b.T().Fatal(recover()) }()
+			panic("the test's own message")
+		},
+		[]string{"the test's own message\nFAIL\n"}, // and no crash
+	},
 	"blocked": { // all wait for each other
 		virtual.Options{RealTime: 5 * time.Second},
 		func(b *virtual.Bubble) { b.Server().Stop(); select {} },
