@@ -50,6 +50,7 @@ func TestUnfoundedLosses_AfterASlowGrant(t *testing.T) {
 	}
 
 	assert.False(t, unfounded(49*time.Second, 52*time.Second, life), "no renewal could be answered in time")
+	assert.True(t, unfounded(49*time.Second, 52*time.Second, life-time.Second), "before the deadline")
 	assert.True(t, unfounded(47*time.Second, 52*time.Second, life))
 	assert.True(t, unfounded(51*time.Second, 52*time.Second, life), "NewSession had to wait for a renewal")
 	assert.True(t, unfounded(49*time.Second, 52*time.Second, 2*life), "the first renewal was answered")
