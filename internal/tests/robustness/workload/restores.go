@@ -135,7 +135,12 @@ func (r *Run) stuckCalls(h history.History) (found []history.Violation) {
 		if len(names[call{c.Lease, Span{c.Call, c.Return}}]) > 1 {
 			continue // a MultiMutex may have waited in another queue
 		}
-		if idle := r.node(c.Client).longestIdle(c, queues[c.Name], held[c.Name]); idle > bound {
+		n := r.node(c.Client)
+		if slices.Contains(unrepeated, c.Op) && !n.undisturbed(Span{c.Call, c.Return}) {
+			continue // its only request may have been lost, and then it waits until its context ends
+		}
+
+		if idle := n.longestIdle(c, queues[c.Name], held[c.Name]); idle > bound {
 			found = append(found, violation(c.Package, "stuck", c.Return,
 				"%v: %s of %q with lease %x, called at %v, waited for %v without a fault, a holder, or another session ahead",
 				c.Who, c.Op, c.Name, c.Lease, c.Call, idle))

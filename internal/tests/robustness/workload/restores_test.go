@@ -40,3 +40,17 @@ func TestStuckCalls(t *testing.T) {
 	assert.False(t, stuck(life(5, 2), life(6, 1)), "behind another session")
 	assert.False(t, stuck(life(4, 1), history.Record{Hold: &history.Hold{Name: "a", End: time.Minute}}), "behind a holder")
 }
+
+func TestStuckCalls_AfterALostRequest(t *testing.T) {
+	stuck := func(op string, fault Span) bool {
+		r := oneNode(Plan{TTLs: []int{6}})
+		r.Nodes[0].DisturbAll(fault)
+		call := history.Call{Op: op, Name: "a", Lease: 1, Call: 10 * time.Second, Return: time.Minute}
+		return len(r.stuckCalls(history.History{{Call: &call}})) > 0
+	}
+	before, during := Span{0, 5 * time.Second}, Span{0, 15 * time.Second}
+
+	assert.False(t, stuck("Proclaim", during), "it must not send its request again")
+	assert.True(t, stuck("Campaign", during), "it has to send its request again")
+	assert.True(t, stuck("Proclaim", before), "its request was not lost")
+}
