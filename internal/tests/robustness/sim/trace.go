@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -96,7 +97,7 @@ func (t *trace) around(v workload.Found) string {
 const repeats = 8
 
 // storms finds clients that call for renewals more often than four times a second for each session.
-func (t *trace) storms(p Plan) (found []workload.Found) {
+func (t *trace) storms(p Plan, h history.History) (found []workload.Found) {
 	sessions := p.Workers + len(p.Background) + 1 // one may be about to end
 	if p.World == "successors" {                  // each node opens sessions for the workers of all
 		sessions *= p.Clients
@@ -108,14 +109,16 @@ func (t *trace) storms(p Plan) (found []workload.Found) {
 	if p.ForeignLease {
 		most *= repeats
 	}
+
+	renewals := t.laterRenewals(h)
 	worst := map[string]second{}
-	for at, n := range t.renewals {
-		if top := t.renewals[worst[at.client]]; n > top {
+	for at, n := range renewals {
+		if top := renewals[worst[at.client]]; n > top {
 			worst[at.client] = at
 		}
 	}
 	for client, at := range worst {
-		if n := t.renewals[at]; n > most {
+		if n := renewals[at]; n > most {
 			found = append(found, workload.Found{
 				Seed: p.Seed, Property: "storm", At: time.Duration(at.number) * time.Second,
 				Text: fmt.Sprintf("%s with at most %d sessions called %d times for renewals in a second", client, sessions, n),
@@ -123,4 +126,16 @@ func (t *trace) storms(p Plan) (found []workload.Found) {
 		}
 	}
 	return found
+}
+
+// laterRenewals returns the number of calls for renewals in each second, less one for each call of NewSession. A session
+// on an existing lease renews it at once, and a worker may open any number of them in a second, one after the other.
+func (t *trace) laterRenewals(h history.History) map[second]int {
+	renewals := maps.Clone(t.renewals)
+	for _, record := range h {
+		if c := record.Call; c != nil && c.Op == "NewSession" {
+			renewals[second{fmt.Sprint("client-", c.Client), int(c.Call / time.Second)}]--
+		}
+	}
+	return renewals
 }
