@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -19,4 +20,16 @@ func TestMaxWaitStartsNoTimerThatIsDue(t *testing.T) {
 		time.Sleep(time.Second)
 		require.Len(t, late.afterMaxWait(), 1) // the channel of a timer always has the length 0
 	})
+}
+
+func TestTryStartsNoTimer(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	try := &call{Options: Options{Bounded: true}, broker: &Broker{}, scheduler: &scheduler{}}
+	try.setContext(ctx)
+	cancel() // so that the call doesn't sleep for long
+
+	var err error
+	allocations := testing.AllocsPerRun(100, func() { err = try.followScheduler(snapshot{}) })
+	require.ErrorIs(t, err, context.Canceled)
+	require.Zero(t, allocations)
 }
