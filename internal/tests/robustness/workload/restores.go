@@ -135,9 +135,11 @@ func (r *Run) stuckCalls(h history.History) (found []history.Violation) {
 		if len(names[call{c.Lease, Span{c.Call, c.Return}}]) > 1 {
 			continue // a MultiMutex may have waited in another queue
 		}
+
 		n := r.node(c.Client)
-		if slices.Contains(unrepeated, c.Op) && !n.undisturbed(Span{c.Call, c.Return}) {
-			continue // its only request may have been lost, and then it waits until its context ends
+		mayBeLost := n.longestUndisturbed(Span{c.Call, c.Call + bound}) < bound
+		if c.Op == "Proclaim" && mayBeLost {
+			continue // it never sends its request again, so it waits until its context ends
 		}
 
 		if idle := n.longestIdle(c, queues[c.Name], held[c.Name]); idle > bound {

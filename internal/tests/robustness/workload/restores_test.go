@@ -48,9 +48,10 @@ func TestStuckCalls_AfterALostRequest(t *testing.T) {
 		call := history.Call{Op: op, Name: "a", Lease: 1, Call: 10 * time.Second, Return: time.Minute}
 		return len(r.stuckCalls(history.History{{Call: &call}})) > 0
 	}
-	before, during := Span{0, 5 * time.Second}, Span{0, 15 * time.Second}
+	before, during, late := Span{0, 5 * time.Second}, Span{0, 15 * time.Second}, Span{58 * time.Second, time.Minute}
 
-	assert.False(t, stuck("Proclaim", during), "it must not send its request again")
+	assert.False(t, stuck("Proclaim", during), "its only request may have been lost")
 	assert.True(t, stuck("Campaign", during), "it has to send its request again")
 	assert.True(t, stuck("Proclaim", before), "its request was not lost")
+	assert.True(t, stuck("Proclaim", late), "it was stuck before the fault")
 }
