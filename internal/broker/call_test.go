@@ -31,5 +31,5 @@ func TestTryStartsNoTimer(t *testing.T) {
 	var err error
 	allocations := testing.AllocsPerRun(100, func() { err = try.followScheduler(snapshot{}) })
 	require.ErrorIs(t, err, context.Canceled)
-	require.Zero(t, allocations)
+	require.Zero(t, allocations, "a timer would allocate")
 }

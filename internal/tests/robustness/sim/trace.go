@@ -121,7 +121,8 @@ func (t *trace) storms(p Plan, h history.History) (found []workload.Found) {
 		if n := renewals[at]; n > most {
 			found = append(found, workload.Found{
 				Seed: p.Seed, Property: "storm", At: time.Duration(at.number) * time.Second,
-				Text: fmt.Sprintf("%s with at most %d sessions called %d times for renewals in a second", client, sessions, n),
+				Text: fmt.Sprintf("%s with at most %d sessions called %d times for renewals in a second, besides once for each new session",
+					client, sessions, n),
 			})
 		}
 	}
@@ -130,6 +131,7 @@ func (t *trace) storms(p Plan, h history.History) (found []workload.Found) {
 
 // laterRenewals returns the number of calls for renewals in each second, less one for each call of NewSession. A session
 // on an existing lease renews it at once, and a worker may open any number of them in a second, one after the other.
+// The history doesn't say which sessions are of that kind, so all of them count.
 func (t *trace) laterRenewals(h history.History) map[second]int {
 	renewals := maps.Clone(t.renewals)
 	for _, record := range h {
