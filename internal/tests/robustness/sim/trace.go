@@ -131,7 +131,7 @@ func (t *trace) storms(p Plan, h history.History) (found []workload.Found) {
 
 // laterRenewals returns the number of calls for renewals in each second, less one for each call of NewSession. A session
 // on an existing lease renews it at once, and a worker may open any number of them in a second, one after the other.
-// The history doesn't say which sessions are of that kind, so all of them count.
+// The history doesn't say which sessions are of that kind, so one is subtracted for each.
 func (t *trace) laterRenewals(h history.History) map[second]int {
 	renewals := maps.Clone(t.renewals)
 	for _, record := range h {

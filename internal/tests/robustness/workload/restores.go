@@ -138,8 +138,8 @@ func (r *Run) stuckCalls(h history.History) (found []history.Violation) {
 
 		n := r.node(c.Client)
 		mayBeLost := n.longestUndisturbed(Span{c.Call, c.Call + bound}) < bound
-		if c.Op == "Proclaim" && mayBeLost {
-			continue // it never sends its request again, so it waits until its context ends
+		if slices.Contains(unrepeated, c.Op) && mayBeLost {
+			continue // Proclaim never sends its request again, so it waits until its context ends
 		}
 
 		if idle := n.longestIdle(c, queues[c.Name], held[c.Name]); idle > bound {

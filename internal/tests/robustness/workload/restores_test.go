@@ -51,6 +51,7 @@ func TestStuckCalls_AfterALostRequest(t *testing.T) {
 	before, during, late := Span{0, 5 * time.Second}, Span{0, 15 * time.Second}, Span{58 * time.Second, time.Minute}
 
 	assert.False(t, stuck("Proclaim", during), "its only request may have been lost")
+	assert.False(t, stuck("Proclaim, resumed", during))
 	assert.True(t, stuck("Campaign", during), "it has to send its request again")
 	assert.True(t, stuck("Proclaim", before), "its request was not lost")
 	assert.True(t, stuck("Proclaim", late), "it was stuck before the fault")
