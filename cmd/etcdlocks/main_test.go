@@ -19,13 +19,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	// Otherwise the command would use the developer's settings for etcdctl, and so the developer's cluster.
-	for _, entry := range os.Environ() {
-		name, _, _ := strings.Cut(entry, "=")
-		if strings.HasPrefix(name, "ETCDCTL_") {
-			os.Unsetenv(name)
-		}
-	}
+	etcdtest.UnsetEtcdctlVariables()
 	goleak.VerifyTestMain(m, etcdtest.IgnoreServer()...)
 }
 

@@ -17,7 +17,10 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m, etcdtest.IgnoreServer()...) }
+func TestMain(m *testing.M) {
+	etcdtest.UnsetEtcdctlVariables()
+	goleak.VerifyTestMain(m, etcdtest.IgnoreServer()...)
+}
 
 const (
 	root    = "../../.."

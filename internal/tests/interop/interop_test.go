@@ -24,6 +24,11 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
+func TestMain(m *testing.M) {
+	etcdtest.UnsetEtcdctlVariables()
+	m.Run()
+}
+
 // bound is when an output that did not come is given up. It measures nothing.
 const bound = 30 * time.Second
 
