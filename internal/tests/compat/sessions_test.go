@@ -75,7 +75,7 @@ var sessionRows = []row{
 		{name: "Unauthenticated", run: refusing(codes.Unauthenticated), on: virtualServer, paths: directPath},
 	}},
 	{"S11", "after a pause beyond the deadline, the first Ctx.Err reports the end", []part{
-		{run: pausedBeyondDeadline, on: realServer, paths: remotePaths, upstream: "contexts live after the pause"},
+		{run: pausedBeyondDeadline, on: realServer, paths: remotePaths, upstream: "contexts live after the pause", upstreamMayHold: true},
 	}},
 	{"S12", "WithLease(-1) is a session that has ended, without an error; Leader and Observe work on it", []part{
 		{run: noPossibleLease},
@@ -613,7 +613,8 @@ const (
 func pausedBeyondDeadline(e *env) error {
 	cmd := exec.CommandContext(e.Context(), os.Args[0], "-test.run=^TestPaused$")
 	etcdtest.DieWithParent(cmd)
-	// On one processor the count goes on where the pause began, before any timer runs.
+	// On one processor the count goes on where the pause began, before any timer runs, unless the
+	// runtime preempts it just then.
 	cmd.Env = append(os.Environ(), "GOMAXPROCS=1",
 		pausedServer+"="+e.cluster.Endpoint(0), pausedLibrary+"="+e.lib.Name)
 	out, err := cmd.StdoutPipe()

@@ -31,6 +31,8 @@ type part struct {
 	run func(*env) error
 	// upstream is a substring of that error for upstream's package, or "" if it keeps the promise.
 	upstream string
+	// upstreamMayHold is set if that failure depends on the scheduler, so that the case can't force it.
+	upstreamMayHold bool
 
 	on      server
 	isolate isolation
@@ -165,6 +167,7 @@ func (p *part) judge(t *testing.T, lib library.Library, err error) {
 	case ours(lib) && err != nil:
 		t.Errorf("does not hold here: %v", err)
 	case ours(lib):
+	case p.upstreamMayHold && err == nil:
 	case p.upstream == "" && err != nil:
 		t.Errorf("the row says that upstream holds; it fails: %v", err)
 	case p.upstream != "" && err == nil:
