@@ -15,9 +15,7 @@ func TestCostOfProclaim(t *testing.T) {
 		r := oneNode(Plan{})
 		w := &worker{Node: r.Nodes[0], session: s}
 		w.checkCost(call{op: "Proclaim"}, history.Call{Return: roundTrips * time.Second, Error: failure}, 0)
-		for _, check := range r.deferred {
-			check()
-		}
+		r.checkDeferred()
 		return len(r.violations) > 0
 	}
 	deposed := concurrency.ErrElectionNotLeader.Error()

@@ -20,9 +20,7 @@ func TestUnavailableWithoutAFault(t *testing.T) {
 
 		err := errors.Join(concurrency.ErrNotAcquired, concurrency.ErrUnavailable)
 		w.checkOutcome(t.Context(), newRequest("a", "", 0), false, false, err)
-		for _, check := range r.deferred {
-			check()
-		}
+		r.checkDeferred()
 		return len(r.violations) > 0
 	}
 
