@@ -31,7 +31,7 @@ type part struct {
 	run func(*env) error
 	// upstream is a substring of that error for upstream's package, or "" if it keeps the promise.
 	upstream string
-	// upstreamMayHold is set if that failure depends on the scheduler, so that the case can't force it.
+	// upstreamMayHold is set if upstream's failure depends on the scheduler, so that the case can't force it.
 	upstreamMayHold bool
 
 	on      server
