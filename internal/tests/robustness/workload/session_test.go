@@ -50,6 +50,8 @@ func TestUnfoundedLosses_AfterASlowGrant(t *testing.T) {
 	}
 
 	assert.False(t, unfounded(49*time.Second, 52*time.Second, life), "no renewal could be answered in time")
+	assert.False(t, unfounded(49*time.Second, 51*time.Second, life), "nor with the jitter of the network")
+	assert.True(t, unfounded(49*time.Second, 51*time.Second-time.Millisecond, life), "even with jitter, there was time")
 	assert.True(t, unfounded(49*time.Second, 52*time.Second, life-time.Second), "before the deadline")
 	assert.True(t, unfounded(47*time.Second, 52*time.Second, life))
 	assert.True(t, unfounded(51*time.Second, 52*time.Second, life), "NewSession had to wait for a renewal")
