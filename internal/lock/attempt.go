@@ -19,7 +19,7 @@ type attempt struct {
 type footprint int
 
 const (
-	noKey       footprint = iota // if a join without a response has put it after all, the [sweeper] has been told
+	noKey       footprint = iota // if a join in doubt has put it after all, the [sweeper] has been told
 	possibleKey                  // a request may have put the key, and abandon has to tell the sweeper
 	knownTicket                  // the key has the ticket [snapshot.mine]
 )
