@@ -323,6 +323,7 @@ func (n *Network) Invoke(
 	n.mu.Unlock()
 	// The request goes its way on its own: it may outlive its caller.
 	message := proto.Clone(req.(proto.Message))
+	n.bubble.recordMessage(message)
 	n.bubble.spawn(func() { n.carry(ctx, name, message, pass, p, due, back) })
 	if pass.told != nil {
 		n.bubble.spawn(func() {
@@ -336,6 +337,7 @@ func (n *Network) Invoke(
 	n.record(pass.call, pass.kind, Answered, text(err))
 	n.mu.Unlock()
 	if err == nil {
+		n.bubble.recordMessage(p.resp)
 		proto.Merge(reply.(proto.Message), p.resp)
 	}
 	return err

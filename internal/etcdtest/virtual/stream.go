@@ -210,6 +210,7 @@ func (s *stream) send(l *lane, m message, on on) {
 	if ask, ok := m.msg.(*etcdserverpb.LeaseKeepAliveRequest); ok {
 		s.n.record(s.call, s.kind, Asked, fmt.Sprintf("%x", ask.ID))
 	}
+	s.n.bubble.recordMessage(m.msg)
 	l.push(m)
 }
 
