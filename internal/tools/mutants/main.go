@@ -39,6 +39,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"example.com/etcd/concurrency/internal/tests/robustness/player"
 )
 
 // mutant is a rule taken out of a package.
@@ -345,14 +347,21 @@ func build(ctx context.Context, dir string, all []mutant, changed map[string]str
 			}
 		}
 	}
-	return nil
+
+	if built[simulator] {
+		_, err = player.Build(ctx, dir, player.Source{Replace: replaced}, os.Stderr)
+	}
+	return err
 }
+
+// simulator is the program that has worlds played. The mutant acts in its player, which also has the overlay of Go's runtime.
+const simulator = "simulate"
 
 // detect runs what has to notice the mutant.
 func (m mutant) detect(ctx context.Context, dir string, d detector) error {
 	program, _, folder := d.program()
 	begin := time.Now()
-	cmd := exec.CommandContext(ctx, filepath.Join(dir, program), d.args()...)
+	cmd := exec.CommandContext(ctx, filepath.Join(dir, program), d.args(dir, m.name)...)
 	cmd.Env = append(os.Environ(), env+"="+m.name)
 	if d.kind == "test" {
 		cmd.Dir = folder
@@ -360,6 +369,9 @@ func (m mutant) detect(ctx context.Context, dir string, d detector) error {
 	out, err := cmd.CombinedOutput()
 	if err == nil {
 		return fmt.Errorf("not noticed by %s %s", d.kind, d.what)
+	}
+	if program == simulator && cmd.ProcessState.ExitCode() != 1 { // the status for violations
+		return fmt.Errorf("world %s was not played: %w: %s", d.what, err, out)
 	}
 	fmt.Printf("%-30s %-6s %4.0f s  %s\n", m.name, d.kind, time.Since(begin).Seconds(), reason(string(out)))
 	return nil
@@ -369,7 +381,7 @@ func (m mutant) detect(ctx context.Context, dir string, d detector) error {
 func (d detector) program() (name string, command []string, folder string) {
 	switch d.kind {
 	case "world":
-		return "worlds", []string{"test", "-c"}, "internal/tests/robustness/sim"
+		return simulator, []string{"build"}, "internal/tools/simulate"
 	case "chaos":
 		return "chaos", []string{"build"}, "internal/tests/robustness/chaos"
 	}
@@ -377,11 +389,11 @@ func (d detector) program() (name string, command []string, folder string) {
 	return "test-" + strings.ReplaceAll(folder, "/", "-"), []string{"test", "-c"}, folder
 }
 
-// args returns the arguments of the program.
-func (d detector) args() []string {
+// args returns the arguments of the program, which was built in dir.
+func (d detector) args(dir, mutant string) []string {
 	switch d.kind {
 	case "world":
-		args := []string{"play", "-hours", "1000", "-seed", "1", "-limit", "2m", "-fail-fast"}
+		args := []string{"-player", dir, "-env", env + "=" + mutant, "-hours", "1000", "-seed", "1", "-limit", "2m", "-fail-fast"}
 		if d.what != "any" {
 			args = append(args, "-world", d.what)
 		}
