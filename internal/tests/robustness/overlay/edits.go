@@ -22,6 +22,9 @@ var edits = []edit{
 	{"runtime/proc.go", "\tlockOSThread()\n\n\tif mp != &m0", "\tif mp != &m0"},
 	{"runtime/proc.go", "\tneedUnlock = false\n\tunlockOSThread()\n", "\tneedUnlock = false\n"},
 
+	// protobuf asks where the program is, and the length of that path would shift all later allocations.
+	{"os/executable.go", "return executable()", "return Args[0], nil"},
+
 	// Virtual time moves while goroutines wait for a mutex, because its holder may wait for the network, or pause.
 	after("runtime/runtime2.go", "var isIdleInSynctest = [len(waitReasonStrings)]bool{\n",
 		"\twaitReasonSyncMutexLock: true, waitReasonSyncRWMutexLock: true, waitReasonSyncRWMutexRLock: true,\n"),
