@@ -10,13 +10,18 @@ import (
 )
 
 // checkCalls finds calls that returned more than overdue after the end of their context, or after [Call.Due].
-func checkCalls(h History, overdue time.Duration) (found []Violation) {
+func checkCalls(h History, overdue time.Duration, tally Tally) (found []Violation) {
 	for _, c := range all(h, func(r Record) *Call { return r.Call }) {
 		due, what := c.Due, "the longest that it may take"
 		if c.Ended > 0 {
 			due, what = max(c.Ended, c.Call), "the end of its context"
 		}
-		if late := c.Return - due; due > 0 && late > overdue {
+		if due == 0 {
+			continue
+		}
+
+		tally.Judge("wait")
+		if late := c.Return - due; late > overdue {
 			found = append(found, Violation{"wait", c.Package, due, fmt.Sprintf(
 				"%v: %s of %q returned %v after %s", c.Who, c.Op, c.Name, late, what)})
 		}
@@ -72,14 +77,21 @@ var legitimate = map[string][]string{
 
 // checkErrors finds errors that this package must not return: those that are not legitimate while the context lives, and at
 // any time errors about revisions, which are internal to the package.
-func checkErrors(h History) (found []Violation) {
+func checkErrors(h History, tally Tally) (found []Violation) {
 	for _, c := range all(h, func(r Record) *Call { return r.Call }) {
-		if c.Package != Here || c.Error == "" || c.Given {
+		if c.Package != Here || c.Error == "" {
 			continue
 		}
-		may, judged := legitimate[c.Op]
+		if c.Given {
+			tally.Excuse("error")
+			continue
+		}
+
+		may, listed := legitimate[c.Op]
+		judged := listed && c.Ended == 0
+		tally.JudgeIf("error", judged)
 		expired := c.Error == leaseExpired && slices.Contains(may, leaseNotFound)
-		wrong := judged && c.Ended == 0 && !expired && !slices.Contains(may, c.Error)
+		wrong := judged && !expired && !slices.Contains(may, c.Error)
 		for _, internal := range []string{"future revision", "compacted"} {
 			wrong = wrong || strings.Contains(c.Error, internal)
 		}
@@ -100,7 +112,7 @@ type position struct {
 // checkOrder finds waiters that lost their position: a Lock or Campaign that acquired with a later key than its first one,
 // which no other client had deleted. It ignores calls that overlap with others of the session in the same queue, or follow
 // a failed one, because those may have created or deleted the key.
-func checkOrder(h History) (found []Violation) {
+func checkOrder(h History, tally Tally) (found []Violation) {
 	losses, calls := lossesOf(h), map[position][]Call{}
 	for _, c := range all(h, func(r Record) *Call { return r.Call }) {
 		if c.Package == Here && c.Lease != 0 && c.Name != "" {
@@ -117,19 +129,28 @@ func checkOrder(h History) (found []Violation) {
 		at := position{life.Name, life.Lease}
 		lost := losses.cap(life.Gone, Ticket{life.Name, life.Token}, life.Lease) < life.Gone
 		served := slices.ContainsFunc(holds[at], func(h Hold) bool { return h.Token == life.Token })
-		if life.Deleted == 0 || lost || served || life.Kind+life.Number != "" {
+		if served {
+			tally.Judge("order") // it has kept its position to the end
 			continue
 		}
+		if life.Deleted == 0 || lost || life.Kind+life.Number != "" {
+			tally.Excuse("order")
+			continue
+		}
+
+		judged := false
 		for _, c := range calls[at] {
 			if !waited(c, life, calls[at]) {
 				continue
 			}
+			judged = true
 			if token := heldAfter(c, calls[at], holds[at]); token > life.Token && !reached(h, life.Deleted, c.Call) {
 				found = append(found, Violation{"order", c.Package, life.Gone, fmt.Sprintf(
 					"%v: %s of %q lost its position with token %d and came to own with %d",
 					c.Who, c.Op, c.Name, life.Token, token)})
 			}
 		}
+		tally.JudgeIf("order", judged)
 	}
 	slices.SortStableFunc(found, func(a, b Violation) int { return cmp.Compare(a.At, b.At) })
 	return found
@@ -187,7 +208,7 @@ const (
 
 // checkStrays finds keys that no handle of this package wanted, and that blocked the queue although their session could have
 // deleted them.
-func checkStrays(h History) (found []Violation) {
+func checkStrays(h History, tally Tally) (found []Violation) {
 	type span struct{ from, to time.Duration }
 	used, answers, users := map[position][]span{}, map[int64][]span{}, map[position]Who{}
 	for _, c := range all(h, func(r Record) *Call { return r.Call }) {
@@ -209,7 +230,7 @@ func checkStrays(h History) (found []Violation) {
 	for _, life := range all(h, func(r Record) *Life { return r.Life }) {
 		at := position{life.Name, life.Lease}
 		who, ours := users[at]
-		if !ours || life.Deleted == 0 || life.Unknown {
+		if !ours || life.Deleted == 0 {
 			continue
 		}
 		idle := time.Duration(0) // since when nobody has used it
@@ -218,9 +239,11 @@ func checkStrays(h History) (found []Violation) {
 				idle = max(idle, s.to)
 			}
 		}
-		if life.Created > idle+landing {
+		if life.Unknown || life.Created > idle+landing {
+			tally.Excuse("stray")
 			continue // the session's next read may be far off
 		}
+		tally.Judge("stray")
 
 		// If the key was held, only its event was late, and not its join.
 		allowed := strayFor
@@ -245,7 +268,7 @@ func checkStrays(h History) (found []Violation) {
 }
 
 // checkStreams finds observers of this package that reported a revision and then an earlier one. Vacancies have none.
-func checkStreams(h History) (found []Violation) {
+func checkStreams(h History, tally Tally) (found []Violation) {
 	streams := map[int64][]Sighting{}
 	for _, s := range all(h, func(r Record) *Sighting { return r.Sighting }) {
 		if s.Stream != 0 && s.Token != 0 && s.Package == Here {
@@ -255,6 +278,7 @@ func checkStreams(h History) (found []Violation) {
 	for _, reported := range streams {
 		slices.SortStableFunc(reported, func(a, b Sighting) int { return cmp.Compare(a.At, b.At) })
 		for i, s := range reported[1:] {
+			tally.Judge("observer")
 			if before := reported[i]; s.To < before.To {
 				found = append(found, Violation{"observer", s.Package, s.At, fmt.Sprintf(
 					"%v saw %q at revision %d after revision %d", s.Who, s.Name, s.To, before.To)})

@@ -29,17 +29,18 @@ func (v Violation) String() string {
 
 // Check returns the violations of all properties, in the order of time. The history must come from [Resolve].
 // Slack is how much later than promised something may happen on a busy machine; 0 means that time is exact.
-func Check(h History, slack time.Duration) []Violation {
-	checks := []func(History) []Violation{
+// The cases are added to the tally.
+func Check(h History, slack time.Duration, tally Tally) []Violation {
+	checks := []func(History, Tally) []Violation{
 		checkOverlaps, checkCrowds, checkTokens, checkRounds, checkVisits, checkClaims, checkOverstays, checkOrder,
 		checkWrites, checkSightings, checkStreams, checkErrors, checkCommits, checkStore, checkBatches,
 	}
 	if slack > 0 {
 		checks = append(checks, checkLateness, checkStrays)
 	}
-	found := checkCalls(h, overdue+slack)
+	found := checkCalls(h, overdue+slack, tally)
 	for _, check := range checks {
-		found = append(found, check(h)...)
+		found = append(found, check(h, tally)...)
 	}
 	slices.SortStableFunc(found, func(a, b Violation) int { return cmp.Compare(a.At, b.At) })
 	return found
@@ -142,7 +143,7 @@ func (h Hold) after(other Hold) bool {
 }
 
 // checkCrowds finds more owners of a kind at a time than are allowed.
-func checkCrowds(h History) (found []Violation) {
+func checkCrowds(h History, tally Tally) (found []Violation) {
 	byName(h.Holds(), func(name string, holds []Hold) {
 		var inside []Hold
 		for _, a := range holds {
@@ -153,7 +154,12 @@ func checkCrowds(h History) (found []Violation) {
 					tokens[b.Token] = true
 				}
 			}
-			if a.Most > 0 && len(tokens) > a.Most {
+			if a.Most == 0 {
+				continue
+			}
+
+			tally.Judge("crowd")
+			if len(tokens) > a.Most {
 				found = append(found, Violation{"crowd", a.Package, a.Start, fmt.Sprintf(
 					"%v came to hold %q with token %d as one of %d, of %d at most", a.Who, name, a.Token, len(tokens), a.Most)})
 			}
@@ -163,7 +169,8 @@ func checkCrowds(h History) (found []Violation) {
 }
 
 // checkOverlaps finds two exclusive owners at a time. One participant may hold a lock twice with one token.
-func checkOverlaps(h History) (found []Violation) {
+func checkOverlaps(h History, tally Tally) (found []Violation) {
+	tally.countHolds("overlap", h)
 	byName(h.Holds(), func(name string, holds []Hold) {
 		for i, a := range holds {
 			for _, b := range holds[i+1:] {
@@ -193,7 +200,8 @@ func (h Hold) token() string {
 }
 
 // checkTokens finds exclusive owners with a smaller token than an earlier one.
-func checkTokens(h History) (found []Violation) {
+func checkTokens(h History, tally Tally) (found []Violation) {
+	tally.countHolds("token", h)
 	byName(h.Holds(), func(name string, holds []Hold) {
 		greatest := holds[0]
 		for _, hold := range holds[1:] {
@@ -232,9 +240,10 @@ func queues(h History) map[string]*queue {
 
 // checkBatches finds two tickets of one queue that were created by one request. Neither waits for the
 // other. That is harmless only if both belong to locks nested in the queue.
-func checkBatches(h History) (found []Violation) {
+func checkBatches(h History, tally Tally) (found []Violation) {
 	byName(h.Queues(), func(name string, lives []Life) {
 		for i, b := range lives[1:] {
+			tally.Judge("batch")
 			if a := lives[i]; a.Token == b.Token && (a.Name == name || b.Name == name) {
 				found = append(found, Violation{"batch", Here, b.Created, fmt.Sprintf(
 					"keys of %q and %q are in one queue, and both have token %d", a.Name, b.Name, a.Token)})
@@ -314,9 +323,10 @@ func (l *queue) head(rev int64) int64 {
 }
 
 // checkClaims finds holders that did not own at the revision that proved it, or at any revision if they name none.
-func checkClaims(h History) (found []Violation) {
+func checkClaims(h History, tally Tally) (found []Violation) {
 	names := queues(h)
 	for _, hold := range all(h, func(r Record) *Hold { return r.Hold }) {
+		tally.Judge("claim")
 		l := names[hold.Name]
 		switch from, to := reignOf(l, hold.Token, hold.Kind, hold.Most); {
 		case from >= to:
@@ -339,7 +349,8 @@ func reignOf(l *queue, token int64, kind string, most int) (from, to int64) {
 }
 
 // checkOverstays finds holders that believed to own after their key was deleted, although nobody else deleted it.
-func checkOverstays(h History) (found []Violation) {
+func checkOverstays(h History, tally Tally) (found []Violation) {
+	tally.countHolds("overstay", h)
 	names := queues(h)
 	byName(h.Holds(), func(name string, holds []Hold) {
 		for _, hold := range holds {
@@ -361,8 +372,9 @@ func overstay(hold Hold, life Life) []Violation {
 }
 
 // checkLateness finds sessions that ended after their own deadline.
-func checkLateness(h History) (found []Violation) {
+func checkLateness(h History, tally Tally) (found []Violation) {
 	for _, hold := range all(h, func(r Record) *Hold { return r.Hold }) {
+		tally.JudgeIf("lateness", hold.Deadline > 0)
 		if late := hold.End - hold.Deadline; hold.Deadline > 0 && late > lateness {
 			found = append(found, Violation{"lateness", hold.Package, hold.Deadline, fmt.Sprintf(
 				"%v held %q with token %d for %v after its session's deadline",
@@ -374,7 +386,7 @@ func checkLateness(h History) (found []Violation) {
 
 // checkWrites finds guarded writes that were carried out although their token was not at the head of the queue, or an older
 // one than that of an earlier write. The head is not checked if the history has no such queue.
-func checkWrites(h History) (found []Violation) {
+func checkWrites(h History, tally Tally) (found []Violation) {
 	tokens, names := queues(h), map[string][]Write{}
 	for _, w := range all(h, func(r Record) *Write { return r.Write }) {
 		names[w.Name] = append(names[w.Name], w)
@@ -383,6 +395,7 @@ func checkWrites(h History) (found []Violation) {
 		slices.SortFunc(writes, func(a, b Write) int { return cmp.Compare(a.Rev, b.Rev) })
 		l, greatest := tokens[name], writes[0]
 		for _, w := range writes {
+			tally.Judge("write")
 			switch {
 			case l != nil && l.head(w.Rev) != w.Token:
 				found = append(found, Violation{"write", w.Package, w.At, fmt.Sprintf(
@@ -401,9 +414,10 @@ func checkWrites(h History) (found []Violation) {
 }
 
 // checkSightings finds observers that reported a leader who did not lead, or a vacancy although somebody led all the time.
-func checkSightings(h History) (found []Violation) {
+func checkSightings(h History, tally Tally) (found []Violation) {
 	names := queues(h)
 	for _, s := range all(h, func(r Record) *Sighting { return r.Sighting }) {
+		tally.Judge("sighting")
 		l := names[s.Name]
 		if s.Token == 0 {
 			if !l.vacant(s.From, s.To) {

@@ -11,13 +11,15 @@ import (
 //
 // A holder whose key is not in the backup notices that too late, like one whose key somebody deletes.
 // So its hold ends with the restore.
-func CheckRestored(h History) []Violation {
-	found := slices.Concat(checkCalls(h, overdue), checkErrors(h))
+func CheckRestored(h History, tally Tally) []Violation {
+	excuseRevisions(h, tally)
+	found := slices.Concat(checkCalls(h, overdue, tally), checkErrors(h, tally))
 	queues, capped := h.Queues(), slices.Clone(h)
 	for i, r := range h {
 		if r.Hold == nil {
 			continue
 		}
+		tally.Judge("claim")
 		hold, lives := *r.Hold, queues[r.Hold.Name]
 		switch life, ok := hold.In(lives); {
 		case !ok || life.Undone && life.blocked(lives) && hold.Start >= life.Gone:
@@ -28,6 +30,7 @@ func CheckRestored(h History) []Violation {
 			capped[i].Hold = &hold
 		}
 	}
+	tally.countHolds("overstay", capped)
 	byName(capped.Holds(), func(name string, holds []Hold) {
 		for _, hold := range holds {
 			if life, ok := hold.In(queues[name]); ok {
@@ -35,9 +38,27 @@ func CheckRestored(h History) []Violation {
 			}
 		}
 	})
-	found = slices.Concat(found, checkOverlaps(capped), checkCrowds(capped))
+	found = slices.Concat(found, checkOverlaps(capped, tally), checkCrowds(capped, tally))
 	slices.SortStableFunc(found, func(a, b Violation) int { return cmp.Compare(a.At, b.At) })
 	return found
+}
+
+// excuseRevisions counts the cases that only revisions which never repeat could decide.
+func excuseRevisions(h History, tally Tally) {
+	for _, r := range h {
+		switch {
+		case r.Hold != nil:
+			tally.Excuse("token")
+		case r.Life != nil:
+			tally.Excuse("order")
+			tally.Excuse("batch")
+			tally.Excuse("stray")
+		case r.Write != nil:
+			tally.Excuse("write")
+		case r.Sighting != nil:
+			tally.Excuse("sighting")
+		}
+	}
 }
 
 // In returns the life of the hold's key among those of its queue. A restore may give a ticket several

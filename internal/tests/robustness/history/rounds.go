@@ -20,11 +20,12 @@ func rounds(h History) map[string][]Round {
 
 // checkRounds finds rounds of a double barrier that began with the wrong number of living participants, or while somebody of the
 // round before was inside.
-func checkRounds(h History) (found []Violation) {
+func checkRounds(h History, tally Tally) (found []Violation) {
 	names := queues(h)
 	byName(rounds(h), func(name string, list []Round) {
 		before := int64(0)
 		for _, r := range list {
+			tally.Judge("round")
 			inside, left := 0, 0
 			for _, life := range names[name].all() {
 				switch {
@@ -48,9 +49,10 @@ func checkRounds(h History) (found []Violation) {
 
 // checkVisits finds participants whose Enter returned before a round had begun with them, or whose Leave returned while somebody
 // of their round was inside.
-func checkVisits(h History) (found []Violation) {
+func checkVisits(h History, tally Tally) (found []Violation) {
 	names, began := queues(h), rounds(h)
 	for _, v := range all(h, func(r Record) *Visit { return r.Visit }) {
+		tally.Judge("visit")
 		r, ok := roundOf(v, names[v.Name], began[v.Name])
 		if !ok {
 			found = append(found, Violation{"visit", v.Package, v.At, fmt.Sprintf(

@@ -16,9 +16,11 @@ import (
 //   - One that wrote nothing has read what the store contained at a single revision, which is not older than the one that the
 //     store was known to have when the transaction began. At ReadCommitted each read has a revision of its own.
 //   - The writes of one transaction have one revision, that of its answer.
-func checkStore(h History) (found []Violation) {
+func checkStore(h History, tally Tally) (found []Violation) {
 	s := storeOf(h)
 	for _, t := range all(h, func(r Record) *Txn { return r.Txn }) {
+		weak := t.Level == ReadCommitted && len(t.Writes) > 0
+		tally.JudgeIf("serializability", !t.Unknown && !weak)
 		if text := s.judge(t); text != "" {
 			found = append(found, Violation{"serializability", t.Package, t.Return, fmt.Sprintf(
 				"%v, %s, %s: %s", t.Who, t.Level, describe(t), text)})

@@ -74,7 +74,7 @@ const ReadCommitted = "ReadCommitted"
 
 // checkCommits finds values that were committed twice, values of an answered transaction that were not committed, and reads of
 // values that were never committed. It ignores deletions, because they can't be attributed; checkStore finds those that are lost.
-func checkCommits(h History) (found []Violation) {
+func checkCommits(h History, tally Tally) (found []Violation) {
 	times, values := map[[2]string]int{}, valuesOf(h)
 	for _, c := range all(h, func(r Record) *Commit { return r.Commit }) {
 		times[[2]string{c.Key, c.Value}]++
@@ -88,6 +88,8 @@ func checkCommits(h History) (found []Violation) {
 				"%v, %s: %s=%q: %d times committed", t.Who, describe(t), key, value, times[[2]string{key, value}])})
 		}
 		for key, value := range t.Writes {
+			tally.JudgeIf("doubled", value != "")
+			tally.JudgeIf("lost", value != "" && !t.Unknown)
 			switch n := times[[2]string{key, value}]; {
 			case value == "":
 			case n > 1:
@@ -97,6 +99,7 @@ func checkCommits(h History) (found []Violation) {
 			}
 		}
 		for key, value := range t.Reads {
+			tally.JudgeIf("dirty", !t.Unknown)
 			if value != "" && times[[2]string{key, value}] == 0 && !t.Unknown {
 				accuse("dirty", key, value)
 			}

@@ -56,6 +56,7 @@ func overload(r *workload.Run, ctx context.Context, rnd *rand.Rand) string {
 
 	backlog, ended := server.Backlog(), r.Now()
 	server.SetCapacity(normal * 3 / 2)
+	r.Judged("overload")
 	for server.Backlog() > 0 {
 		if r.Now()-ended > 2*length {
 			r.Violate("overload", "%d requests were queued after an overload of %v, and %d after twice that time; the normal load is %d/s",

@@ -158,6 +158,7 @@ func checkProgress(r *workload.Run, ctx context.Context, rnd *rand.Rand) string 
 		turns[i] -= before[i]
 	}
 	w.T().Logf("turns %v in %v after %s", turns, window, w.interruption)
+	r.Judged("progress")
 	if complaint := w.plan.Judge(w.plan, turns); complaint != "" {
 		r.Violate("progress", "%s in %v, after %s; the turns were %v of %+v",
 			complaint, window, cmp.Or(w.interruption, "the start"), turns, w.plan.Demands)

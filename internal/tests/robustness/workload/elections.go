@@ -319,6 +319,7 @@ func (w *worker) runLeader(ctx context.Context) {
 				return nil
 			}, opts...)
 		})
+		w.Judged("run")
 		if err == nil && lost {
 			w.violate("run", "RunLeader returned nil although its function did not lead any more")
 		}

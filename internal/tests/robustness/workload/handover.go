@@ -140,7 +140,9 @@ func (r *Run) lateHandovers(h history.History) (found []history.Violation) {
 			continue
 		}
 		turn = max(turn, c.Call)
-		if bound, trip, ok := r.node(c.Client).noticeTimeIn(Span{turn, c.Return}); ok && c.Return-turn > bound {
+		bound, trip, ok := r.node(c.Client).noticeTimeIn(Span{turn, c.Return})
+		r.judgedIf("idle", ok)
+		if ok && c.Return-turn > bound {
 			found = append(found, violation(c.Package, "idle", c.Return,
 				"%v: %s of %q with token %d, whose turn came at %v, returned %v later, without a fault, with round trips of up to %v",
 				c.Who, c.Op, c.Name, hold.Token, turn, c.Return-turn, trip))
@@ -174,7 +176,9 @@ func (r *Run) waitsForItself(h history.History) (found []history.Violation) {
 				continue
 			}
 			waited := Span{c.Call, min(hold.End, c.Return)}
-			if bound, trip, ok := r.node(c.Client).noticeTimeIn(waited); ok && waited.Length() > bound {
+			bound, trip, ok := r.node(c.Client).noticeTimeIn(waited)
+			r.judgedIf("idle", ok)
+			if ok && waited.Length() > bound {
 				found = append(found, violation(c.Package, "idle", c.Return,
 					"%v: %s of %q waited for %v beside token %d of its own session, without a fault, with round trips of up to %v",
 					c.Who, c.Op, c.Name, waited.Length(), hold.Token, trip))
@@ -237,9 +241,14 @@ func (r *Run) staleObservers(h history.History) (found []history.Violation) {
 			}
 			during := Span{max(l.From, f.during.From), min(l.To, f.during.To)}
 			bound, trip, ok := f.noticeTimeIn(during)
-			if !ok || during.Length() <= bound {
+			if during.Length() <= bound {
 				continue
 			}
+			r.judgedIf("stale", ok)
+			if !ok {
+				continue
+			}
+
 			due := during.From + bound
 			if last, ok := latestBefore(reported[f.stream], due); !ok || last.Token != l.token {
 				found = append(found, violation(f.lib.Name, "stale", due,
@@ -296,7 +305,7 @@ func (r *Run) unwantedKeys(h history.History, end time.Duration) (found []histor
 		}
 	}
 	for _, record := range h {
-		if record.Life == nil || record.Life.Unknown {
+		if record.Life == nil {
 			continue
 		}
 		life := *record.Life
@@ -316,7 +325,10 @@ func (r *Run) unwantedKeys(h history.History, end time.Duration) (found []histor
 		n, idle := r.node(used[0].client), Span{lastUse, life.Gone}
 		// The clean-up may have to read, to delete, and to read again.
 		bound := 2*r.Plan.LongestTTL() + 5*time.Second + 6*n.LongestRoundTrip(idle) + r.audit.delayOf(life.Token)
-		if calm := n.longestCalm(idle, r.Plan.LongestTTL()); calm > bound {
+		calm := n.longestCalm(idle, r.Plan.LongestTTL())
+		stray := calm > bound && !life.Unknown
+		r.judgedIf("stray", stray || idle.Length() <= bound)
+		if stray {
 			found = append(found, violation(n.lib.Name, "stray", life.Gone,
 				"%v: token %d, lease %x, stayed in the queue of %q for %v after its last use, %v of them without a fault",
 				n.who, life.Token, life.Lease, life.Name, idle.Length(), calm))

@@ -14,7 +14,7 @@ import (
 // oneNode is a run with a node whose round trips take a second.
 func oneNode(p Plan, disturbed ...Span) *Run {
 	p.Subject = library.Here.Name
-	n := &Node{Run: &Run{Plan: p}, Conditions: newConditions(true), lib: library.Here}
+	n := &Node{Run: &Run{Plan: p, tally: history.Tally{}}, Conditions: newConditions(true), lib: library.Here}
 	n.SetRoundTrip(0, time.Second)
 	for _, s := range disturbed {
 		n.Disturb(s, true)

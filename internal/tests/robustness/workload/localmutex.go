@@ -157,7 +157,9 @@ func (r *Run) passedOnTooLong(h history.History) (found []history.Violation) {
 			}
 			n, all, kept := r.node(hold.Client), Span{r.shared[hold.Token], hold.Start}, hold.Start-taken
 			trip := n.LongestRoundTrip(all) + time.Millisecond // a call takes some time even without a round trip
-			if kept > min(passingTrips*trip, longestPass) && n.longestCalm(all, forever) == all.Length() {
+			calm := n.longestCalm(all, forever) == all.Length()
+			r.judgedIf("served", calm)
+			if calm && kept > min(passingTrips*trip, longestPass) {
 				found = append(found, violation(n.lib.Name, "served", hold.Start,
 					"%v: %q was passed on by token %d, to number %d, %v after the session had taken it, with round trips of %v",
 					hold.Who, hold.Name, hold.Token, hold.Passed, kept, trip))

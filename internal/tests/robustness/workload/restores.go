@@ -72,7 +72,10 @@ func (r *Run) heldAgain(h history.History) (found []history.Violation) {
 		if hold == nil {
 			continue
 		}
-		if life, _ := hold.In(queues[hold.Name]); life.Revived && r.node(hold.Client).knewOfEnd(h, life) {
+		life, _ := hold.In(queues[hold.Name])
+		knew := life.Revived && r.node(hold.Client).knewOfEnd(h, life)
+		r.judgedIf("revived", knew || !life.Revived)
+		if knew {
 			found = append(found, violation(hold.Package, "revived", hold.Start,
 				"%v held %q with token %d, which had ended before the restore at %v", hold.Who, hold.Name, hold.Token, life.Created))
 		}
@@ -133,15 +136,18 @@ func (r *Run) stuckCalls(h history.History) (found []history.Violation) {
 	queues := h.Queues()
 	for _, c := range calls {
 		if len(names[call{c.Lease, Span{c.Call, c.Return}}]) > 1 {
+			r.Excused("stuck")
 			continue // a MultiMutex may have waited in another queue
 		}
 
 		n := r.node(c.Client)
 		mayBeLost := n.longestUndisturbed(Span{c.Call, c.Call + bound}) < bound
 		if slices.Contains(unrepeated, c.Op) && mayBeLost {
+			r.Excused("stuck")
 			continue // Proclaim never sends its request again, so it waits until its context ends
 		}
 
+		r.Judged("stuck")
 		if idle := n.longestIdle(c, queues[c.Name], held[c.Name]); idle > bound {
 			found = append(found, violation(c.Package, "stuck", c.Return,
 				"%v: %s of %q with lease %x, called at %v, waited for %v without a fault, a holder, or another session ahead",

@@ -73,6 +73,7 @@ type Run struct {
 
 	mu         sync.Mutex // guards the fields below
 	violations []history.Violation
+	tally      history.Tally
 	deferred   []func() // checks that need to know all faults
 	endings    []ending
 	followed   []followed
@@ -85,7 +86,7 @@ type Run struct {
 // New connects the operator and the nodes, of which node i uses the package libs[i]. The times of the run count from since.
 func New(host Host, p Plan, since time.Time, libs ...library.Library) (*Run, error) {
 	r := &Run{
-		Host: host, Plan: p, rec: history.NewRecorderSince(since),
+		Host: host, Plan: p, rec: history.NewRecorderSince(since), tally: history.Tally{},
 		calm: make(chan struct{}), resting: make(chan struct{}),
 		revoked: map[int64]revocation{}, orphaned: map[int64][]time.Duration{},
 		denied: map[[2]string]string{}, shared: map[int64]time.Duration{},

@@ -181,6 +181,7 @@ func (r *Run) misledObservers(h history.History) (found []history.Violation) {
 // falseLeaders finds reports that were not true at their revision, or only before what was reported earlier.
 func (f followed) falseLeaders(reported []history.Sighting, truth []standing) (found []history.Violation) {
 	for _, s := range reported {
+		f.Judged("sighting")
 		i := slices.IndexFunc(truth, func(st standing) bool {
 			return st.From <= s.At && st.allows(leader{s.Token, s.Value}) && (s.Token == 0 || st.from <= s.To && s.To < st.to)
 		})
@@ -204,6 +205,7 @@ func (f followed) staleLeaders(reported []history.Sighting, truth []standing) (f
 				excused = append(excused, st.Span)
 			}
 		}
+		f.Judged("stale")
 		waited := Span{last.At + last.Pause, next.At}
 		if late := f.longestUndisturbed(waited, excused...); late > f.Plan.LongestTTL() {
 			found = append(found, violation(f.lib.Name, "stale", next.At,

@@ -41,6 +41,7 @@ func (w *worker) useLockService(ctx context.Context) {
 			continue
 		}
 		Pause(ctx, w.holdTime())
+		w.judgedIf("succession", !abandoned[token])
 		if w.lostWithItsLeaseAlive(caller.Lease(), key, token) && !abandoned[token] {
 			replica.violate("succession", "the key %q with token %d, which a caller of the lock service held, was deleted", key, token)
 		}
@@ -156,6 +157,7 @@ func (w *worker) succeed(ctx context.Context, former *concurrency.Election, name
 	if !campaign(e) {
 		return nil
 	}
+	w.Judged("succession")
 	if e.Rev() != term {
 		node.violate("succession", "the predecessor has led %q with token %d, and its successor leads with %d", name, term, e.Rev())
 	}

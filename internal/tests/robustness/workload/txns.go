@@ -167,6 +167,7 @@ func (w *worker) deny(writes map[string]string, err error) {
 	defer w.Run.mu.Unlock()
 	for key, value := range writes {
 		if strings.Contains(value, w.valuePrefix()) { // nobody else writes such a value
+			w.tally.Judge("denied")
 			w.denied[[2]string{key, value}] = fmt.Sprintf("%v: %v", w.who, err)
 		}
 	}
@@ -189,11 +190,16 @@ func (r *Run) committedAfterAll(h history.History) (found []history.Violation) {
 // connection may have delayed, and RepeatableReads: there, every attempt reads key after key again, while other clients
 // write.
 func (w *worker) checkStarved(c call, level string, during Span, err error) {
-	compacted := slices.ContainsFunc(w.Plan.Actions, func(a Action) bool { return a.compacts })
-	if !w.here() || compacted || c.op == "wait" || level == "RepeatableReads" || !errors.Is(err, context.DeadlineExceeded) {
+	if !w.here() || c.op == "wait" || !errors.Is(err, context.DeadlineExceeded) {
 		return
 	}
-	w.ifUndisturbed(during, func(trip, silent time.Duration) {
+
+	compacted := slices.ContainsFunc(w.Plan.Actions, func(a Action) bool { return a.compacts })
+	if compacted || level == "RepeatableReads" {
+		w.Excused("starved")
+		return
+	}
+	w.ifUndisturbed("starved", during, func(trip, silent time.Duration) {
 		if silent == 0 && during.Length() > 5*time.Second+30*trip {
 			w.violateAt("starved", during.To, "%s was not committed within %v without a fault, with round trips of up to %v",
 				c.op, during.Length(), trip)
@@ -247,6 +253,7 @@ type attempt struct {
 }
 
 func (w *worker) newAttempt(s library.STM) *attempt {
+	w.Judged("attempt")
 	return &attempt{
 		STM: s, reads: map[string]string{}, writes: map[string]string{}, revs: map[string]int64{},
 		steps: &w.steps, violate: w.violate,
