@@ -52,11 +52,12 @@ func (h *heldTicket) traceLost(cause error) {
 	}
 }
 
-// end cancels the contexts of the holders.
+// end cancels the contexts of the holders. The caller has the mutex of the keyTable, under which each deletion is
+// decided, so no context outlives a ticket that this process deletes.
 func (h *heldTicket) end() {
 	h.ended.Store(true)
 	for _, w := range h.watchers {
-		go w.check()
+		w.check()
 	}
 	h.watchers = nil
 }

@@ -38,7 +38,7 @@ func (p participant) watchForLoss(h *heldTicket, rev int64) *lossWatcher {
 	return w
 }
 
-// check cancels the context if the loss is known already.
+// check cancels the context if the loss is known already. The caller may have the mutex of the keyTable.
 func (w *lossWatcher) check() {
 	w.participant.lease().EndIfExpired()
 	if w.held.ended.Load() {
@@ -49,11 +49,12 @@ func (w *lossWatcher) check() {
 // stop cancels the context, which also ends the watch.
 func (w *lossWatcher) stop(cause error) {
 	w.timer.Stop()
+	w.ctx.Cancel(cause) // first, because another handle's release cancels only the watchers on the list
+
 	t := w.participant.table()
 	t.mu.Lock()
+	defer t.mu.Unlock()
 	w.held.watchers = slices.DeleteFunc(w.held.watchers, func(other *lossWatcher) bool { return other == w })
-	t.mu.Unlock()
-	w.ctx.Cancel(cause)
 }
 
 // watchNow starts the watch without the delay.
@@ -92,7 +93,6 @@ func (w *lossWatcher) watchEnded(ctx context.Context, deleted bool) {
 	}
 	if deleted && !h.ended.Load() {
 		p.session.markLost(h)
-		w.check()
 		p.session.traceLost(h, p.verifiedLossCause(ctx))
 	}
 }

@@ -10,22 +10,68 @@ import (
 	"example.com/etcd/concurrency/internal/lease"
 )
 
+func openSession(t *testing.T) *Session {
+	l, err := lease.Open(t.Context(), etcdtest.New(t).Client(t), lease.Config{TTL: 60, Ctx: t.Context()})
+	require.NoError(t, err)
+	t.Cleanup(l.Orphan)
+	return new(NewSession(l, ""))
+}
+
+// isDone reports whether ctx has been canceled. Err would cancel it if that is due.
+func isDone(ctx context.Context) bool {
+	select {
+	case <-ctx.Done():
+		return true
+	default:
+		return false
+	}
+}
+
 // A goroutine looks at a context after another handle has released the ticket, but before anybody
 // has canceled the context.
 func TestLossWatcher_ErrLooksAtTheTicket(t *testing.T) {
-	l, err := lease.Open(t.Context(), etcdtest.New(t).Client(t), lease.Config{TTL: 60, Ctx: t.Context()})
-	require.NoError(t, err)
-	defer l.Orphan()
-	m := NewMutex(new(NewSession(l, "")), "lock")
+	m := NewMutex(openSession(t), "lock")
 	require.ErrorIs(t, m.Do(t.Context(), func(work context.Context) error {
 		owned := m.Ctx()
 		require.NoError(t, owned.Err())
 		require.NoError(t, work.Err())
-		m.hold.ref.heldTicket.end()
+		m.hold.ref.ended.Store(true)
 		for _, ctx := range []context.Context{work, owned} {
 			require.Error(t, ctx.Err())
 			require.Equal(t, ErrKeyDeleted, context.Cause(ctx))
 		}
 		return nil
 	}), ErrKeyDeleted)
+}
+
+func TestLossWatcher_ContextsEndBeforeTheDeletion(t *testing.T) {
+	s := openSession(t)
+
+	t.Run("OtherHandle", func(t *testing.T) {
+		first, second := NewMutex(s, "shared"), NewMutex(s, "shared")
+		require.NoError(t, first.Lock(t.Context()))
+		require.NoError(t, second.Lock(t.Context()))
+		owned := second.Ctx()
+		work, end := owned.ForWork(t.Context())
+		defer end(ErrLockReleased)
+
+		_, v := s.dropRef(first.hold.ref, false)
+		require.True(t, isDone(work))
+		require.True(t, isDone(owned))
+		require.Equal(t, mustDelete, v)
+		require.Equal(t, ErrKeyDeleted, context.Cause(owned))
+	})
+
+	// Once a watcher is off the ticket's list, the release of another handle may overtake that of its own.
+	t.Run("ReleasingHandle", func(t *testing.T) {
+		m := NewMutex(s, "released")
+		require.NoError(t, m.Lock(t.Context()))
+		owned := m.Ctx()
+
+		table := s.mustTable()
+		table.mu.Lock() // keeps the watcher on the list
+		defer table.mu.Unlock()
+		go m.beginRelease(m.hold.ref)
+		etcdtest.Eventually(t, func() bool { return isDone(owned) }, "the end of the context")
+	})
 }
