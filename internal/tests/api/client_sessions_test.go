@@ -141,6 +141,24 @@ func TestSession_SuccessiveSessionsShareAStream(t *testing.T) {
 	})
 }
 
+// The stream's minute counts from the end of the session, whatever becomes of its lease later.
+func TestSession_EndingAgainDoesNotKeepTheStream(t *testing.T) {
+	var renewals streams
+	virtual.Run(t, virtual.Options{Trace: renewals.note}, func(b *virtual.Bubble) {
+		t, owner, _ := remote(b)
+		s := session(t, borrowingClient(owner), concurrency.WithTTL(90))
+		survives(t, s, 1)
+		s.Orphan()
+
+		b.Sleep(50 * time.Second)
+		require.NoError(t, s.Close())
+		require.Equal(t, 1, renewals.open())
+
+		b.Sleep(11 * time.Second)
+		require.Zero(t, renewals.open())
+	})
+}
+
 func TestSession_HealthySessionsDoNotLogInOrWarn(t *testing.T) {
 	t.Parallel()
 	own := etcdtest.New(t)
