@@ -99,9 +99,11 @@ func (c *command) playOne(ctx context.Context, seed uint64) (*workload.Report, e
 	report, sent := workload.ReadReport(result.Output)
 	if !sent {
 		report = postmortem(seed, result)
-		err = c.keepOutput(seed, result.Output)
 	}
 	report.Processor = result.Processor
+	if len(report.Violations) > 0 {
+		err = c.keepOutput(seed, result.Output)
+	}
 	return report, err
 }
 
