@@ -12,8 +12,9 @@
 // Every decision of a network comes from the seed. Unless [Options.Coincide] is set, no two messages arrive at one
 // instant, so the seed also decides their order. It does not decide Raft's election timeouts, when garbage
 // is collected, which ready case a select takes, the order of a map, and the order of
-// timers and goroutines of one instant. On one processor (GOMAXPROCS=1) without preemption (GODEBUG=asyncpreemptoff=1) a
-// run is more likely to repeat.
+// timers and goroutines of one instant. So a test must pass whichever way those fall.
+// internal/tests/robustness/sim decides them too, with an overlay of Go's runtime, so that its seeds replay exactly.
+// Under that overlay, [Options.RealTime] and [Options.Still] have no effect.
 //
 // # Rules inside a bubble
 //

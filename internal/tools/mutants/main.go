@@ -16,6 +16,7 @@
 //
 // "in:" names a folder and a function, or a method as Type.name. The lines with a minus have to occur there once. White
 // space does not count. All mutants are built into one program, so a mutant that does not apply or build is an error.
+// Worlds are played as by make virtual, from seed 1 on, for up to two minutes.
 package main
 
 import (
