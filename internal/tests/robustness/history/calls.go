@@ -57,6 +57,8 @@ var legitimate = map[string][]string{
 	"Resign":    {},
 	"RunLeader": {},
 
+	"RunLeader on a lease": {leaseNotFound},
+
 	"LocalMutex.Lock":    {sessionExpired, leaseNotFound},
 	"LocalMutex.TryLock": {locked, sessionExpired, leaseNotFound},
 	"LocalMutex.Unlock":  {},

@@ -60,9 +60,27 @@ type Life struct {
 	Deleted int64         `json:"deleted,omitempty"` // the revision, 0: the key exists
 	Gone    time.Duration `json:"gone,omitempty"`    // when the event of the deletion arrived
 
+	Updates []Update `json:"updates,omitempty"` // the oldest first
+
 	Unknown bool `json:"unknown,omitempty"` // its session may not know of it: a proxy or a predecessor has put it
 	Revived bool `json:"revived,omitempty"` // it began with a restore: the key had been deleted since the backup
 	Undone  bool `json:"undone,omitempty"`  // it ended with a restore: the key was not in the backup
+}
+
+// Update is a put of a key that exists.
+type Update struct {
+	Value string        `json:"value"`
+	Rev   int64         `json:"rev"`
+	At    time.Duration `json:"at"` // when the event arrived
+}
+
+// Announcement is a value that the package claims to have stored for a leader, by a campaign or by Proclaim.
+type Announcement struct {
+	Who
+	Name  string        `json:"name"`
+	Token int64         `json:"token"`
+	Value string        `json:"value"`
+	At    time.Duration `json:"at"`
 }
 
 // Nested separates the name of a lock from the number of a lock below it.
@@ -158,7 +176,7 @@ type Sighting struct {
 	Stream int64         `json:"stream,omitempty"` // the call that reported it, 0: a single read
 	Name   string        `json:"name"`
 	Token  int64         `json:"token"`           // 0: nobody led
-	Value  string        `json:"value,omitempty"` // only of a stream
+	Value  string        `json:"value,omitempty"` // at the revision To
 	From   int64         `json:"from"`
 	To     int64         `json:"to"`
 	At     time.Duration `json:"at"`
@@ -226,6 +244,8 @@ type Record struct {
 	Commit   *Commit   `json:"commit,omitempty"`
 	Call     *Call     `json:"call,omitempty"`
 	Fault    *Fault    `json:"fault,omitempty"`
+
+	Announcement *Announcement `json:"announcement,omitempty"`
 }
 
 // History is what happened in one run, in no particular order.

@@ -34,6 +34,7 @@ func Check(h History, slack time.Duration, tally Tally) []Violation {
 	checks := []func(History, Tally) []Violation{
 		checkOverlaps, checkCrowds, checkTokens, checkRounds, checkVisits, checkClaims, checkOverstays, checkOrder,
 		checkWrites, checkSightings, checkStreams, checkErrors, checkCommits, checkStore, checkBatches,
+		checkAnnouncements, checkReportedValues,
 	}
 	if slack > 0 {
 		checks = append(checks, checkLateness, checkStrays)

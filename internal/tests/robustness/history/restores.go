@@ -53,6 +53,8 @@ func excuseRevisions(h History, tally Tally) {
 			tally.Excuse("order")
 			tally.Excuse("batch")
 			tally.Excuse("stray")
+		case r.Announcement != nil:
+			tally.Excuse("value")
 		case r.Write != nil:
 			tally.Excuse("write")
 		case r.Sighting != nil:

@@ -126,7 +126,11 @@ func (c client) changeTrip(t tripKind, rnd *rand.Rand) {
 func (c client) interrupt(ctx context.Context, rnd *rand.Rand) {
 	o, length := pick(rnd, c.world.plan.Outages), between(rnd, 100*time.Millisecond, 15*time.Second)
 	from := c.Now()
-	c.DisturbAll(workload.Span{From: from, To: from + length + time.Millisecond})
+	until := from + time.Millisecond
+	if o.name != "cut" { // after which the client can connect again at once
+		until += length
+	}
+	c.DisturbAll(workload.Span{From: from, To: until})
 	o.begin(c.net, length)
 	workload.Pause(ctx, length)
 	c.Record(history.Fault{What: o.name, On: c.Name, From: from, To: c.Now()})
@@ -151,37 +155,49 @@ func (c client) injectFaults(ctx context.Context, rnd *rand.Rand) {
 	c.net.SetScope(virtual.Everything)
 }
 
-// lasting is how long a fault goes on after its rate was set to 0, for calls and for renewals.
-var lasting = map[string]struct{ calls, renewals time.Duration }{
-	"stall":        {virtual.Longest, virtual.Longest},
-	"silent-link":  {virtual.Longest, virtual.Longest},
-	"dying-link":   {virtual.Longest, virtual.Longest},
-	"slow-server":  {virtual.Longest, virtual.Longest},
-	"refusing":     {time.Minute, time.Minute},
-	"stream-cut":   {0, virtual.Longest},
-	"stream-dead":  {0, virtual.Longest},
-	"message-late": {0, virtual.Longest},
+// lasting is how long a fault of calls goes on after its rate was set to 0.
+var lasting = map[string]time.Duration{
+	"stall":       virtual.Longest,
+	"silent-link": virtual.Longest,
+	"dying-link":  virtual.Longest,
+	"slow-server": virtual.Longest + slowest,
+	"refusing":    time.Minute,
+}
+
+// lastingOnStreams is the same for the faults that affect only streams. One that has died stays dead, and a client keeps
+// an idle stream of watches for a minute.
+var lastingOnStreams = map[string]time.Duration{
+	"stream-cut":   virtual.Longest,
+	"stream-dead":  virtual.Longest + time.Minute,
+	"message-late": virtual.Longest,
 }
 
 // slowest is more than a slow server takes for a call that arrived while it was slow.
 const slowest = 5 * time.Second
 
-// expect notes which calls may fail because a fault has a rate for a while. What begins something, such as a stall,
-// then affects all calls, whatever the scope.
+// expect notes which calls may fail because a fault has a rate for a while.
 func (c client) expect(fault string, scope virtual.Scope, set workload.Span) {
-	l := lasting[fault]
-	calls := workload.Span{From: set.From, To: set.To + l.calls + slowest}
-	renewals := workload.Span{From: set.From, To: set.To + max(l.calls, l.renewals) + slowest}
-	for _, n := range c.Nodes {
-		if n != c.Node && fault != "slow-server" {
-			continue
+	plus := func(tail time.Duration) workload.Span { return workload.Span{From: set.From, To: set.To + tail} }
+	if tail, ok := lasting[fault]; ok { // what it has begun affects all calls, whatever the scope
+		for _, n := range c.Nodes {
+			if n == c.Node || fault == "slow-server" {
+				n.DisturbAll(plus(tail))
+			}
 		}
-		if scope != virtual.RenewalsOnly || l.calls > 0 {
-			n.Disturb(calls, false)
-		}
-		if scope != virtual.AllButRenewals || l.calls > 0 {
-			n.Disturb(renewals, true)
-		}
+		return
+	}
+
+	tail, onStreams := lastingOnStreams[fault]
+	if scope != virtual.AllButRenewals {
+		// A stream of renewals is not idle, so a dead one is soon replaced.
+		c.Disturb(plus(min(tail, virtual.Longest)+slowest), true)
+	}
+	switch {
+	case scope == virtual.RenewalsOnly:
+	case onStreams:
+		c.DisturbWatches(plus(tail))
+	default:
+		c.Disturb(set, false)
 	}
 }
 

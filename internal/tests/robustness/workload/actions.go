@@ -19,16 +19,15 @@ type Action struct {
 	Disturbs bool // it affects calls that have nothing to do with it
 	Do       func(r *Run, ctx context.Context, rnd *rand.Rand) (on string)
 
-	deletesKeys bool // in queues
-	compacts    bool // revisions at which transactions may be reading
+	compacts bool // revisions at which transactions may be reading
 }
 
 // Actions lists the actions for which a client suffices.
 var Actions = []Action{
-	{Name: "delete a key", deletesKeys: true, Do: (*Run).deleteKey},
-	{Name: "delete a queue", deletesKeys: true, Do: (*Run).deleteQueue},
-	{Name: "replace a key", deletesKeys: true, Do: (*Run).replaceKey},
-	{Name: "revoke a lease", deletesKeys: true, Do: (*Run).revokeLease},
+	{Name: "delete a key", Do: (*Run).deleteKey},
+	{Name: "delete a queue", Do: (*Run).deleteQueue},
+	{Name: "replace a key", Do: (*Run).replaceKey},
+	{Name: "revoke a lease", Do: (*Run).revokeLease},
 	{Name: "compact", compacts: true, Do: (*Run).compact},
 }
 
@@ -64,24 +63,44 @@ func (r *Run) victim(rnd *rand.Rand) (k queuedKey) {
 func (r *Run) deleteKey(_ context.Context, rnd *rand.Rand) string {
 	k := r.victim(rnd)
 	if k.Token != 0 {
-		r.take(k.key, k.Token)
+		r.take(k)
 	}
 	return k.key
 }
 
 // take deletes a key and reports whether it existed. It records a [history.Loss], because the owner notices that later. It
 // repeats the call until a member answers, because no session deletes a key that the operator has put.
-func (r *Run) take(key string, token int64) bool {
-	r.rec.Add(history.Record{Loss: &history.Loss{Name: history.LifeOf(key).Name, Token: token, At: r.Now()}})
+func (r *Run) take(k queuedKey) bool {
+	r.noteEvicted(k)
 	ctx, cancel := operatorContext()
 	defer cancel()
 	for {
-		resp, err := r.Operator.Txn(ctx).If(created(key, token)).Then(clientv3.OpDelete(key)).Commit()
+		resp, err := r.Operator.Txn(ctx).If(created(k.key, k.Token)).Then(clientv3.OpDelete(k.key)).Commit()
 		if err == nil || ctx.Err() != nil {
 			return err == nil && resp.Succeeded
 		}
 		Pause(ctx, 50*time.Millisecond)
 	}
+}
+
+// noteEvicted records that the operator is about to delete a key.
+func (r *Run) noteEvicted(k queuedKey) {
+	r.rec.Add(history.Record{Loss: &history.Loss{Name: k.Name, Token: k.Token, At: r.Now()}})
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.evicted[k.Lease] = true
+}
+
+// mayHaveLostKeys reports whether the operator has deleted a key of the lease or revoked it so far, or the run can't tell.
+func (r *Run) mayHaveLostKeys(lease int64) bool {
+	if !r.Plan.knowsKeys() {
+		return true
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.evicted[lease] || r.revoked[lease].ordered != 0
 }
 
 // deleteQueue deletes several keys of a queue at one revision.
@@ -90,7 +109,7 @@ func (r *Run) deleteQueue(_ context.Context, rnd *rand.Rand) string {
 	var ops []clientv3.Op
 	for _, k := range r.audit.queued() {
 		if k.Name == name && len(ops) < 100 && (len(ops) == 0 || rnd.IntN(2) == 0) {
-			r.rec.Add(history.Record{Loss: &history.Loss{Name: k.Name, Token: k.Token, At: r.Now()}})
+			r.noteEvicted(k)
 			ops = append(ops, clientv3.OpTxn(
 				[]clientv3.Cmp{created(k.key, k.Token)}, []clientv3.Op{clientv3.OpDelete(k.key)}, nil))
 		}
@@ -109,7 +128,7 @@ func (r *Run) replaceKey(ctx context.Context, rnd *rand.Rand) string {
 	if k.Lease == 0 || !strings.HasPrefix(k.key, queues) {
 		return ""
 	}
-	if !r.take(k.key, k.Token) {
+	if !r.take(k) {
 		return k.key
 	}
 	limited, cancel := operatorContext()
@@ -119,7 +138,8 @@ func (r *Run) replaceKey(ctx context.Context, rnd *rand.Rand) string {
 		return k.key
 	}
 	Pause(ctx, between(rnd, 0, 2*time.Second))
-	r.take(k.key, put.Header.Revision)
+	k.Token = put.Header.Revision
+	r.take(k)
 	return k.key
 }
 

@@ -89,6 +89,16 @@ func (a *auditor) goneAt(o ownership) (time.Duration, bool) {
 	return first, first != forever
 }
 
+// tokenOf returns the create revision of a key in a queue, or 0 if it does not exist.
+func (a *auditor) tokenOf(key string) int64 {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if life := a.lives[key]; life != nil {
+		return life.Token
+	}
+	return 0
+}
+
 // delayOf returns how long the request was under way that created the key of a token.
 func (a *auditor) delayOf(token int64) time.Duration {
 	a.mu.Lock()
@@ -184,6 +194,9 @@ func (a *auditor) changeQueue(key string, now time.Duration, ev *mvccpb.Event) {
 	case ev.Type == mvccpb.Event_PUT && ev.Kv.CreateRevision == ev.Kv.ModRevision:
 		a.delays[ev.Kv.CreateRevision] = a.delay()
 		a.beginLife(ev.Kv, now)
+	case ev.Type == mvccpb.Event_PUT && a.lives[key] != nil:
+		life := a.lives[key]
+		life.Updates = append(life.Updates, history.Update{Value: string(ev.Kv.Value), Rev: ev.Kv.ModRevision, At: now})
 	}
 }
 

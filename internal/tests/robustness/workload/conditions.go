@@ -8,11 +8,16 @@ import (
 )
 
 // Conditions records the faults that affect one client, so that their consequences are not reported as violations.
+//
+// A host reports only the span in which a fault acts, and adds no time for the package to recover. It has to do so before
+// [Run.Judge].
 type Conditions struct {
 	mu       sync.Mutex  // guards the fields below
 	renewals []Span      // in which renewals may fail
 	calls    []Span      // in which other calls may fail
 	silences []Span      // in which one of the two connections is silent
+	watches  []Span      // in which streams of watches may be dead or late
+	retries  []Span      // in which the proxy keeps a request, to send it again
 	trips    []roundTrip // in the order of time
 }
 
@@ -21,6 +26,13 @@ type Span struct{ From, To time.Duration }
 
 // Length returns how long it lasts.
 func (s Span) Length() time.Duration { return s.To - s.From }
+
+func (s Span) overlaps(other Span) bool { return s.From <= other.To && other.From <= s.To }
+
+// meets reports whether it overlaps with a span of one of the lists.
+func (s Span) meets(lists ...[]Span) bool {
+	return slices.ContainsFunc(lists, func(list []Span) bool { return slices.ContainsFunc(list, s.overlaps) })
+}
 
 // roundTrip is the longest round trip from a moment on.
 type roundTrip struct{ from, length time.Duration }
@@ -34,7 +46,8 @@ func newConditions(exact bool) *Conditions {
 	return c
 }
 
-// Disturb records that calls may fail in a span: either renewals, or all other calls.
+// Disturb records that calls may fail in a span: either renewals, or all other calls. The span has to last until a
+// new request would be answered within the round trip again, so it includes the time to elect a leader or to reconnect.
 func (c *Conditions) Disturb(s Span, renewals bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -45,20 +58,50 @@ func (c *Conditions) Disturb(s Span, renewals bool) {
 	}
 }
 
-// DisturbAll records that any call may fail in a span.
+// DisturbAll records that any call may fail in a span; see [Conditions.Disturb].
 func (c *Conditions) DisturbAll(s Span) {
 	c.Disturb(s, false)
 	c.Disturb(s, true)
 }
 
-// Silence records that one of the two connections is silent in a span.
+// DisturbWatches records that streams of watches may be dead or late in a span, while requests are answered. It has to
+// last for as long as the client may keep such a stream. Changes then have to be noticed within a TTL.
+func (c *Conditions) DisturbWatches(s Span) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.watches = append(c.watches, s)
+}
+
+// noteRetry records that the proxy keeps a request for a span. The second response takes another round trip.
+func (c *Conditions) noteRetry(s Span) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s.To += c.longestTrip(s) + instant
+	c.retries = append(c.retries, s)
+}
+
+// retried reports whether the proxy has retried a request in a span.
+func (c *Conditions) retried(s Span) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return s.meets(c.retries)
+}
+
+// deaf reports whether a watch may have been dead or late in a span.
+func (c *Conditions) deaf(s Span) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return s.meets(c.watches)
+}
+
+// Silence records that one of the connections is silent in a span, while a request that is sent again gets through.
 func (c *Conditions) Silence(s Span) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.silences = append(c.silences, s)
 }
 
-// SetRoundTrip records the longest round trip from a moment on.
+// SetRoundTrip records the longest round trip from a moment on. That includes the time in which the servers agree.
 func (c *Conditions) SetRoundTrip(from, length time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -86,7 +129,7 @@ func (c *Conditions) longestTrip(s Span) (longest time.Duration) {
 func (c *Conditions) halfSilent(s Span) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return longestFree(s, c.silences) < s.Length()
+	return s.meets(c.silences)
 }
 
 // renewable reports whether nothing in a span has kept a renewal from being answered, and no round trip was longer
@@ -101,7 +144,7 @@ func (c *Conditions) renewable(s Span, limit time.Duration) bool {
 func (c *Conditions) undisturbed(s Span) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return longestFree(s, slices.Concat(c.calls, c.renewals)) == s.Length()
+	return !s.meets(c.calls, c.renewals, c.retries)
 }
 
 // longestUndisturbed returns the longest part of a span in which no call could fail, whatever the round trips were.
@@ -109,7 +152,7 @@ func (c *Conditions) undisturbed(s Span) bool {
 func (c *Conditions) longestUndisturbed(s Span, others ...Span) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return longestFree(s, slices.Concat(c.calls, others))
+	return longestFree(s, c.calls, c.retries, others)
 }
 
 // longestCalm returns the longest part of a span in which no call could fail, no connection was silent, and no round
@@ -131,14 +174,19 @@ func (c *Conditions) longestCalm(s Span, limit time.Duration) time.Duration {
 }
 
 // longestFree returns the longest part of a span that overlaps with none of the others.
-func longestFree(s Span, taken []Span) (longest time.Duration) {
-	taken = slices.Clone(taken)
+func longestFree(s Span, others ...[]Span) (longest time.Duration) {
+	var taken []Span
+	for _, list := range others {
+		for _, t := range list {
+			if s.overlaps(t) {
+				taken = append(taken, t)
+			}
+		}
+	}
+
 	slices.SortFunc(taken, func(a, b Span) int { return cmp.Compare(a.From, b.From) })
 	free := s.From
 	for _, t := range taken {
-		if t.To < free || t.From > s.To {
-			continue
-		}
 		longest = max(longest, t.From-free)
 		free = max(free, t.To)
 	}

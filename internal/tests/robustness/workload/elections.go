@@ -2,6 +2,7 @@ package workload
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -20,29 +21,42 @@ func created(key string, rev int64) clientv3.Cmp {
 	return clientv3.Compare(clientv3.CreateRevision(key), "=", rev)
 }
 
-// leaderGuard returns the guard of a leadership. It is empty after a loss, which clears Key but not Rev.
-func leaderGuard(e library.Election) clientv3.Cmp {
-	if key := e.Key(); key != "" {
-		return created(key, e.Rev())
+// with returns a call of Campaign or Proclaim of e with a new value, which has to be stored if the call succeeds.
+func (w *worker) with(name string, e library.Election, f func(context.Context, string) error) func(context.Context) error {
+	value := w.value()
+	return func(ctx context.Context) error {
+		err := f(ctx, value)
+		if err == nil {
+			w.announce(name, e, value)
+		}
+		return err
 	}
-	return clientv3.Cmp{}
 }
 
-// with returns a call of Campaign or Proclaim with a new value.
-func (w *worker) with(f func(context.Context, string) error) func(context.Context) error {
-	value := w.value()
-	return func(ctx context.Context) error { return f(ctx, value) }
+// announce records that the package claims to have stored the value of a leader.
+func (w *worker) announce(name string, e library.Election, value string) {
+	w.rec.Add(history.Record{Announcement: &history.Announcement{Who: w.who, Name: name, Token: e.Rev(), Value: value, At: w.Now()}})
+}
+
+// proclaim gives a leader a new value. It may be told that it does not lead only if it has lost its key or its session.
+func (w *worker) proclaim(ctx context.Context, name string, e library.Election) {
+	s, key, token := w.session, e.Key(), e.Rev()
+	err := w.call(ctx, call{op: "Proclaim", name: name, lease: s.lease, limit: w.patience()}, w.with(name, e, e.Proclaim))
+	if errors.Is(err, concurrency.ErrElectionNotLeader) && w.Plan.knowsKeys() {
+		deposed := w.audit.tokenOf(key) != token || s.Ctx().Err() != nil
+		w.expect("loss", deposed, "Proclaim of %q returned %q while token %d leads", name, err, token)
+	}
 }
 
 // elect campaigns and leads for a while. It reports whether it led.
 func (w *worker) elect(ctx context.Context, name string, e library.Election) bool {
 	s := w.session
-	if w.call(ctx, call{op: "Campaign", name: name, lease: s.lease, limit: w.patience()}, w.with(e.Campaign)) != nil {
+	if w.call(ctx, call{op: "Campaign", name: name, lease: s.lease, limit: w.patience()}, w.with(name, e, e.Campaign)) != nil {
 		return false
 	}
-	o := w.owning(s, name, e.Rev(), leaderGuard(e), e)
+	o := w.owning(s, name, e.Rev(), e)
 	if w.rnd.IntN(3) == 0 {
-		_ = w.call(ctx, call{op: "Proclaim", name: name, lease: s.lease, limit: w.patience()}, w.with(e.Proclaim))
+		w.proclaim(ctx, name, e)
 	}
 	w.hold(ctx, o)
 	return true
@@ -56,10 +70,10 @@ func (w *worker) candidates(ctx context.Context) {
 		Pause(ctx, sibling.think()/4)
 		e := s.NewElection(name)
 		c := call{op: "Campaign", name: name, lease: s.lease, limit: sibling.patience()}
-		if sibling.call(ctx, c, sibling.with(e.Campaign)) != nil {
+		if sibling.call(ctx, c, sibling.with(name, e, e.Campaign)) != nil {
 			return
 		}
-		o := sibling.owning(s, name, e.Rev(), leaderGuard(e), e)
+		o := sibling.owning(s, name, e.Rev(), e)
 		o.handle, o.session = nil, nil // another goroutine may have resigned
 		sibling.hold(ctx, o.within(e.(library.Owned).Ctx(), s.ttl))
 		c.op, c.limit = "Resign", sibling.patience()
@@ -81,7 +95,11 @@ func (w *worker) campaign(ctx context.Context) {
 }
 
 func (w *worker) resign(ctx context.Context, name string, e library.Election) {
+	o := ownership{
+		Hold: history.Hold{Name: name, Token: e.Rev(), Lease: int64(w.session.lease)}, guards: guardsOf(e), handle: e,
+	}
 	err := w.release(ctx, call{op: "Resign", name: name, lease: w.session.lease}, e.Resign)
+	w.writeAfterRelease(ctx, o)
 	if err != nil && w.rnd.IntN(2) == 0 {
 		w.closeSession()
 	}
@@ -90,14 +108,19 @@ func (w *worker) resign(ctx context.Context, name string, e library.Election) {
 // lead leads by Election.Lead.
 func (w *worker) lead(ctx context.Context) {
 	s, name := w.session, w.anyElection()
-	e := s.NewElection(name)
-	value := w.value()
-	_ = w.call(ctx, call{op: "Lead", name: name, lease: s.lease, limit: w.patience()}, func(ctx context.Context) error {
-		return e.(library.Leading).Lead(ctx, value, func(ctx context.Context) error {
-			w.hold(ctx, w.owning(s, name, e.Rev(), leaderGuard(e), e).within(ctx, s.ttl))
-			return nil
-		})
-	})
+	e, value, began := s.NewElection(name), w.value(), w.Now()
+	lead := func(ctx context.Context, work func(context.Context) error) error {
+		return e.(library.Leading).Lead(ctx, value, work)
+	}
+
+	c := call{op: "Lead", name: name, lease: s.lease, limit: w.patience()}
+	_ = w.call(ctx, c, w.withWork(c, lead, func(ctx context.Context) ownership {
+		o := w.owning(s, name, e.Rev(), e).within(ctx, s.ttl)
+		w.announce(name, e, value)
+		w.recordGrant(o, began)
+		w.hold(ctx, o)
+		return o
+	}))
 }
 
 // resume leads and then acts like a process after a restart: it opens a new session on the old lease and resumes the
@@ -124,8 +147,8 @@ func (w *worker) resume(ctx context.Context) {
 	}
 	e = w.session.ResumeElection(name+w.lib.Slash, key, rev)
 	c := call{op: "Proclaim, resumed", name: name, lease: w.session.lease, limit: w.patience()}
-	if w.call(ctx, c, w.with(e.Proclaim)) == nil {
-		w.hold(ctx, w.owning(w.session, name, rev, created(key, rev), e))
+	if w.call(ctx, c, w.with(name, e, e.Proclaim)) == nil {
+		w.hold(ctx, w.owning(w.session, name, rev, e))
 	}
 	w.resign(ctx, name, e)
 }
@@ -136,11 +159,15 @@ func (w *worker) leader(ctx context.Context) {
 	e := w.session.NewElection(name)
 	_ = w.call(ctx, call{op: "Leader", name: name, limit: w.patience()}, func(ctx context.Context) error {
 		resp, err := e.Leader(ctx)
+		if errors.Is(err, w.lib.ErrElectionNoLeader) && w.Plan.exact() {
+			w.rec.Add(history.Record{Sighting: &history.Sighting{Who: w.who, Name: name, From: before, To: w.audit.seen(), At: w.Now()}})
+		}
 		if err != nil {
 			return err
 		}
 		w.rec.Add(history.Record{Sighting: &history.Sighting{
-			Who: w.who, Name: name, Token: resp.Kvs[0].CreateRevision, From: before, To: resp.Header.Revision, At: w.Now(),
+			Who: w.who, Name: name, Token: resp.Kvs[0].CreateRevision, Value: string(resp.Kvs[0].Value),
+			From: before, To: resp.Header.Revision, At: w.Now(),
 		}})
 		return nil
 	})
@@ -230,7 +257,11 @@ func (w *worker) followOnce(ctx context.Context, e library.Election, last *lates
 		w.violate("observer", "%s of %q ended by itself: %v", last.how, last.name, err)
 	}
 
-	during := Span{since, w.reliableUntil(reads)}
+	w.noteFollowed(last, stream, Span{since, w.reliableUntil(reads)})
+}
+
+// noteFollowed records in which span an observer has to have kept up.
+func (w *worker) noteFollowed(last *latest, stream int64, during Span) {
 	w.Run.mu.Lock()
 	defer w.Run.mu.Unlock()
 	w.followed = append(w.followed, followed{w.Node, last.name, last.how, stream, during})
@@ -251,17 +282,28 @@ func (w *worker) readObserve(ctx context.Context, stream int64, e library.Electi
 	}
 }
 
-// readLeaders uses LeadersOf for half of the streams of a fleet. A report that nobody leads has no revision, so it is
-// recorded for the span from the last known revision to the present one.
+// needsNoSession reports whether LeadersOf is used instead of Leaders, as for half of the streams of a fleet.
+func (r *Run) needsNoSession(stream int64) bool { return r.Plan.Fleet != nil && stream%2 == 0 }
+
 func (w *worker) readLeaders(ctx context.Context, stream int64, e library.Election, last *latest) error {
-	known, leaders := w.audit.seen(), e.(library.Following).Leaders(ctx)
-	if w.Plan.Fleet != nil && stream%2 == 0 {
+	record, leaders := w.leaderRecorder(ctx, stream, last), e.(library.Following).Leaders(ctx)
+	if w.needsNoSession(stream) {
 		leaders = concurrency.LeadersOf(ctx, w.client, last.name)
 	}
 	for l, err := range leaders {
 		if err != nil {
 			return err
 		}
+		record(l)
+	}
+	return nil
+}
+
+// leaderRecorder returns a function that records the reports of a stream. A report that nobody leads has no revision, so it
+// is recorded for the span from the last known revision to the present one.
+func (w *worker) leaderRecorder(ctx context.Context, stream int64, last *latest) func(concurrency.Leader) {
+	known := w.audit.seen()
+	return func(l concurrency.Leader) {
 		last.set(l.Value)
 		s := history.Sighting{
 			Who: w.who, Stream: stream, Name: last.name, Token: l.Rev, Value: l.Value,
@@ -270,7 +312,7 @@ func (w *worker) readLeaders(ctx context.Context, stream int64, e library.Electi
 		if l == (concurrency.Leader{}) {
 			rev, ok := w.Revision()
 			if !ok && !w.Plan.exact() {
-				continue
+				return
 			}
 			s.From, s.To = known, max(rev, w.audit.seen())
 		} else {
@@ -278,7 +320,6 @@ func (w *worker) readLeaders(ctx context.Context, stream int64, e library.Electi
 		}
 		w.sight(ctx, s)
 	}
-	return nil
 }
 
 // readsSlowly reports whether the reader of a stream makes pauses, as a third of those of a fleet do.
@@ -292,50 +333,4 @@ func (w *worker) sight(ctx context.Context, s history.Sighting) {
 		w.Record(history.Fault{What: SlowRead, On: w.Name, From: s.At, To: w.Now()})
 	}
 	w.rec.Add(history.Record{Sighting: &s})
-}
-
-// runLeader calls RunLeader again and again. The pauses are short, because somebody has to lead soon after the faults.
-func (w *worker) runLeader(ctx context.Context) {
-	for Pause(ctx, min(w.think(), 5*time.Second)) {
-		value, ttl := w.value(), pick(w.rnd, w.Plan.TTLs)
-		opts := []concurrency.LeaderOption{concurrency.WithTTL(ttl)}
-		if w.signal != nil || w.Plan.Margins {
-			opts = append(opts, concurrency.WithSafetyMargin(margin(time.Duration(ttl)*time.Second)))
-		}
-		limit := between(w.rnd, 2*time.Second, time.Minute)
-		lost := false // when the function returned last
-		err := w.call(ctx, call{op: "RunLeader", name: runElection, limit: limit}, func(ctx context.Context) error {
-			running := make(chan struct{}, 1)
-			return concurrency.RunLeader(ctx, w.client, runElection, value, func(ctx context.Context, e *concurrency.Election) error {
-				select {
-				case running <- struct{}{}:
-				default:
-					w.violate("run", "RunLeader runs two functions")
-				}
-				defer func() { <-running }()
-				w.led.Add(1)
-				w.holdLeadership(ctx, e, time.Duration(ttl)*time.Second)
-				lost = ctx.Err() != nil
-				return nil
-			}, opts...)
-		})
-		w.Judged("run")
-		if err == nil && lost {
-			w.violate("run", "RunLeader returned nil although its function did not lead any more")
-		}
-	}
-}
-
-// holdLeadership holds the leadership that RunLeader has acquired. If it was lost already, its context must have ended.
-func (w *worker) holdLeadership(ctx context.Context, e *concurrency.Election, ttl time.Duration) {
-	o := ownership{
-		Hold:  history.Hold{Who: w.who, Name: runElection, Token: e.Rev(), Lease: int64(e.Session().Lease())},
-		guard: e.IsLeader(), deadline: e.Session().Deadline,
-	}
-	switch {
-	case e.Key() != "":
-		w.hold(ctx, o.within(ctx, ttl))
-	case ctx.Err() == nil:
-		w.violate("handle", "the election of RunLeader does not lead, and the context lives")
-	}
 }

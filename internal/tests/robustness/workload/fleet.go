@@ -67,7 +67,7 @@ func (w *worker) candidate(ctx context.Context) {
 		s.Orphan()
 		return
 	case n < 6:
-		_ = w.call(ctx, call{op: "Proclaim", name: name, lease: s.lease, limit: w.patience()}, w.with(e.Proclaim))
+		w.proclaim(ctx, name, e)
 	}
 	w.resign(ctx, name, e)
 }

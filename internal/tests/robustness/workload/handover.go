@@ -18,10 +18,9 @@ const (
 	watchSync     = 250 * time.Millisecond
 )
 
-// noticeTime returns how long it may take to notice a change, given the longest round trip and for how long one of the
-// connections was silent.
-func (n *Node) noticeTime(trip, silent time.Duration) time.Duration {
-	return (handoverTrips+n.openings())*trip + watchSync + silent
+// noticeTime returns how long it may take to notice a change by a watch, given the longest round trip.
+func (n *Node) noticeTime(trip time.Duration) time.Duration {
+	return (handoverTrips+n.openings())*trip + watchSync
 }
 
 // openings returns how many other watches the client may have to create first. Each takes a round trip, because etcd's
@@ -37,21 +36,40 @@ func (n *Node) openings() time.Duration {
 	return time.Duration(watches - 1)
 }
 
-// unaffected reports whether no fault has affected a node in a span, and in the time before it for which a watch may be
-// silent after a fault. It also returns the longest round trip, and how long a call may have waited for an answer on a
-// silent connection before it was sent over the other one.
+// lookBack extends a span to the time before it from which a request may still be pending. The package sends a lost one
+// again within a TTL, and its budget may delay that by another. See the timeouts in maintainers/architecture.md.
+func (n *Node) lookBack(s Span) Span { return Span{s.From - 2*n.Plan.LongestTTL(), s.To} }
+
+// unaffected reports whether no fault has affected a node in a span. It also returns the longest round trip, and how long a
+// call may have waited for a request to be sent again: because a connection was silent, or an earlier request was lost.
 func (n *Node) unaffected(during Span) (trip, silent time.Duration, ok bool) {
-	all := Span{max(during.From-watchPatience, 0), during.To}
-	if n.halfSilent(all) {
+	recent := n.lookBack(during)
+	if n.halfSilent(recent) || !n.undisturbed(recent) {
 		silent = n.Plan.LongestTTL()
 	}
-	return n.LongestRoundTrip(all), silent, n.undisturbed(all)
+	return n.LongestRoundTrip(recent), silent, n.undisturbed(during)
 }
 
-// noticeTimeIn is noticeTime in a span, and the longest round trip. For ok see unaffected.
-func (n *Node) noticeTimeIn(during Span) (bound, trip time.Duration, ok bool) {
-	trip, silent, ok := n.unaffected(during)
-	return n.noticeTime(trip, silent), trip, ok
+// judgeNotice counts a case in which a change went unnoticed for a span. It describes that time if it was too long, and
+// otherwise returns "".
+//
+// A few round trips have to suffice. If a watch may have failed, the manual allows for the limit and a second on top.
+// Time in which requests may fail does not count.
+func (n *Node) judgeNotice(property string, unnoticed Span, limit time.Duration) (late string) {
+	trip, silent, _ := n.unaffected(unnoticed)
+	bound := n.noticeTime(trip)
+	if silent > 0 || n.deaf(n.lookBack(unnoticed)) {
+		bound += limit + time.Second
+	}
+
+	calm := n.longestUndisturbed(unnoticed)
+	if calm <= bound {
+		n.judgedIf(property, calm == unnoticed.Length())
+		return ""
+	}
+	n.Judged(property)
+	return fmt.Sprintf("for %v, %v of them without a fault, where %v are allowed with round trips of up to %v",
+		unnoticed.Length(), calm, bound, trip)
 }
 
 // node returns a node by its number in the history.
@@ -111,44 +129,103 @@ func (q *queueHistory) turnOf(hold history.Hold) (at time.Duration, ok bool) {
 // waiting lists the operations that wait in one queue.
 var waiting = []string{"Lock", "Campaign", "RLock", "Acquire", granted}
 
-// lateHandovers finds calls that acquired more than noticeTime after they could have.
+// granted is the operation in the record of a successful wait, if that is only a part of a call.
+const granted = "grant"
+
+// recordGrant records that a wait has ended with an ownership, for the check of hand-overs.
+func (w *worker) recordGrant(o ownership, began time.Duration) {
+	w.rec.Add(history.Record{Call: &history.Call{Who: w.who, Op: granted, Name: o.Name, Lease: o.Lease, Call: began, Return: w.Now()}})
+}
+
+// lateHandovers finds calls that went on waiting for too long after they could have acquired.
 func (r *Run) lateHandovers(h history.History) (found []history.Violation) {
-	type grant struct {
-		name  string
-		lease int64
-		at    time.Duration
-	}
-	holds := map[grant]history.Hold{}
-	for _, record := range h {
-		if hold := record.Hold; hold != nil {
-			holds[grant{hold.Name, hold.Lease, hold.Start}] = *hold
-		}
-	}
-	queues := queueHistories(h)
+	holds, queues := holdsByPosition(h), queueHistories(h)
 	for _, record := range h {
 		c := record.Call
-		if c == nil || c.Error != "" || !slices.Contains(waiting, c.Op) {
+		if c == nil || !slices.Contains(waiting, c.Op) {
 			continue
 		}
-		hold, held := holds[grant{c.Name, c.Lease, c.Return}]
-		queue := queues[c.Name]
-		if !held || queue == nil {
+		token, idle := queues[c.Name].idleTime(*c, holds[position{c.Name, c.Lease}])
+		if token == 0 {
 			continue
 		}
-		turn, ok := queue.turnOf(hold)
-		if !ok {
-			continue
-		}
-		turn = max(turn, c.Call)
-		bound, trip, ok := r.node(c.Client).noticeTimeIn(Span{turn, c.Return})
-		r.judgedIf("idle", ok)
-		if ok && c.Return-turn > bound {
-			found = append(found, violation(c.Package, "idle", c.Return,
-				"%v: %s of %q with token %d, whose turn came at %v, returned %v later, without a fault, with round trips of up to %v",
-				c.Who, c.Op, c.Name, hold.Token, turn, c.Return-turn, trip))
+
+		if late := r.node(c.Client).judgeNotice("idle", idle, r.Plan.LongestTTL()); late != "" {
+			found = append(found, violation(c.Package, "idle", idle.To,
+				"%v: %s of %q with token %d, whose turn came at %v, waited %s", c.Who, c.Op, c.Name, token, idle.From, late))
 		}
 	}
 	return found
+}
+
+// idleTime returns the token of a call, and the span in which it waited although it was its turn. The token is 0 if its
+// turn never came, or the record does not show it. The holds are those of its session.
+func (q *queueHistory) idleTime(c history.Call, holds []history.Hold) (token int64, idle Span) {
+	if q == nil {
+		return 0, Span{}
+	}
+
+	hold, until := acquiredBy(c, holds), c.Return
+	if c.Error != "" {
+		life := q.abandonedBy(c)
+		hold, until = history.Hold{Token: life.Token}, min(c.Ended, lifetime(life).To)
+	}
+
+	turn, ok := q.turnOf(hold)
+	if !ok || turn > until {
+		return 0, Span{}
+	}
+	return hold.Token, Span{max(turn, c.Call), until}
+}
+
+// acquiredBy returns the hold that has begun when a call returned, or the zero Hold.
+func acquiredBy(c history.Call, holds []history.Hold) (acquired history.Hold) {
+	latest := c.Return + instant
+	for _, hold := range holds {
+		if c.Return <= hold.Start && hold.Start <= latest {
+			acquired, latest = hold, hold.Start
+		}
+	}
+	return acquired
+}
+
+// abandonedBy returns the key with which a Lock or Campaign was waiting when its context ended, or the zero Life. The
+// keys of other calls can't be told apart.
+func (q *queueHistory) abandonedBy(c history.Call) (abandoned history.Life) {
+	if c.Op != "Lock" && c.Op != "Campaign" {
+		return abandoned
+	}
+	for _, life := range q.lives {
+		joined := c.Call <= life.Created && life.Created <= c.Ended
+		if joined && isMainKey(life, position{c.Name, c.Lease}) {
+			abandoned = life
+		}
+	}
+	return abandoned
+}
+
+// isMainKey reports whether the key is the one that all Mutexes and Elections of a session share.
+func isMainKey(life history.Life, of position) bool {
+	return position{life.Name, life.Lease} == of && life.Kind+life.Number == ""
+}
+
+// lifetime returns the span in which a key existed.
+func lifetime(life history.Life) Span {
+	if life.Deleted == 0 {
+		return Span{life.Created, forever}
+	}
+	return Span{life.Created, life.Gone}
+}
+
+func holdsByPosition(h history.History) map[position][]history.Hold {
+	holds := map[position][]history.Hold{}
+	for _, record := range h {
+		if hold := record.Hold; hold != nil {
+			at := position{hold.Name, hold.Lease}
+			holds[at] = append(holds[at], *hold)
+		}
+	}
+	return holds
 }
 
 // position identifies a session in a queue.
@@ -159,128 +236,25 @@ type position struct {
 
 // waitsForItself finds calls that waited for a lock which another handle of their session held all the time.
 func (r *Run) waitsForItself(h history.History) (found []history.Violation) {
-	holds := map[position][]history.Hold{}
-	for _, record := range h {
-		if hold := record.Hold; hold != nil && hold.Kind == "" {
-			at := position{hold.Name, hold.Lease}
-			holds[at] = append(holds[at], *hold)
-		}
-	}
+	holds := holdsByPosition(h)
 	for _, record := range h {
 		c := record.Call
 		if c == nil || c.Op != "Lock" && c.Op != "Campaign" {
 			continue
 		}
 		for _, hold := range holds[position{c.Name, c.Lease}] {
-			if hold.Start > c.Call || hold.End <= c.Call {
+			held := hold.Start <= c.Call && c.Call < hold.End
+			if !held || hold.Kind != "" {
 				continue
 			}
 			waited := Span{c.Call, min(hold.End, c.Return)}
-			bound, trip, ok := r.node(c.Client).noticeTimeIn(waited)
-			r.judgedIf("idle", ok)
-			if ok && waited.Length() > bound {
+			if late := r.node(c.Client).judgeNotice("idle", waited, r.Plan.LongestTTL()); late != "" {
 				found = append(found, violation(c.Package, "idle", c.Return,
-					"%v: %s of %q waited for %v beside token %d of its own session, without a fault, with round trips of up to %v",
-					c.Who, c.Op, c.Name, waited.Length(), hold.Token, trip))
+					"%v: %s of %q waited beside token %d of its own session %s", c.Who, c.Op, c.Name, hold.Token, late))
 			}
 		}
 	}
 	return found
-}
-
-// followed is a call of Observe or Leaders.
-type followed struct {
-	*Node
-	name, how string
-	stream    int64
-	during    Span // in which its reports are checked
-}
-
-// leadership is a span in which a token led, or in which nobody did, if the token is 0.
-type leadership struct {
-	Span
-	token int64
-}
-
-// String returns what an observer has to report.
-func (l leadership) String() string {
-	if l.token == 0 {
-		return "that nobody led"
-	}
-	return fmt.Sprintf("token %d, which led", l.token)
-}
-
-// leaderships returns the leaders of a queue and the vacancies between them.
-func (q *queueHistory) leaderships() (all []leadership) {
-	for i, freed := range q.freed {
-		life := q.lives[i]
-		if i > 0 {
-			all = append(all, leadership{Span{freed, life.Created}, 0})
-		}
-		l := leadership{Span{max(freed, life.Created), forever}, life.Token}
-		if life.Deleted != 0 {
-			l.To = life.Gone
-		}
-		all = append(all, l)
-	}
-	return all
-}
-
-// staleObservers finds observers that did not report a leadership within noticeTime although it lasted. Only Leaders
-// reports vacancies. For slow readers, see [followed.staleLeaders].
-func (r *Run) staleObservers(h history.History) (found []history.Violation) {
-	reported, queues := streamsOf(h), queueHistories(h)
-	for _, f := range r.followed {
-		queue := queues[f.name]
-		if queue == nil || r.readsSlowly(f.stream) {
-			continue
-		}
-		for _, l := range queue.leaderships() {
-			if l.token == 0 && f.how != "Leaders" {
-				continue
-			}
-			during := Span{max(l.From, f.during.From), min(l.To, f.during.To)}
-			bound, trip, ok := f.noticeTimeIn(during)
-			if during.Length() <= bound {
-				continue
-			}
-			r.judgedIf("stale", ok)
-			if !ok {
-				continue
-			}
-
-			due := during.From + bound
-			if last, ok := latestBefore(reported[f.stream], due); !ok || last.Token != l.token {
-				found = append(found, violation(f.lib.Name, "stale", due,
-					"%v: %s of %q had not reported %v since %v, %v later, without a fault, with round trips of up to %v",
-					f.who, f.how, f.name, l, during.From, bound, trip))
-			}
-		}
-	}
-	return found
-}
-
-// streamsOf returns the sightings by stream, in the order of time.
-func streamsOf(h history.History) map[int64][]history.Sighting {
-	reported := map[int64][]history.Sighting{}
-	for _, record := range h {
-		if s := record.Sighting; s != nil && s.Stream != 0 {
-			reported[s.Stream] = append(reported[s.Stream], *s)
-		}
-	}
-	return reported
-}
-
-// latestBefore returns what was reported last at a moment.
-func latestBefore(reported []history.Sighting, at time.Duration) (last history.Sighting, ok bool) {
-	i := slices.IndexFunc(reported, func(s history.Sighting) bool { return s.At > at })
-	if i < 0 {
-		i = len(reported)
-	}
-	if i == 0 {
-		return last, false
-	}
-	return reported[i-1], true
 }
 
 // use is a call or a hold of a session in a queue.

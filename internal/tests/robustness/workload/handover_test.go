@@ -11,13 +11,16 @@ import (
 	"example.com/etcd/concurrency/internal/tests/robustness/history"
 )
 
-// oneNode is a run with a node whose round trips take a second.
+// oneNode is a run with a node whose round trips take a second. The default TTL is 10 s.
 func oneNode(p Plan, disturbed ...Span) *Run {
 	p.Subject = library.Here.Name
+	if p.TTLs == nil {
+		p.TTLs = []int{10}
+	}
 	n := &Node{Run: &Run{Plan: p, tally: history.Tally{}}, Conditions: newConditions(true), lib: library.Here}
 	n.SetRoundTrip(0, time.Second)
 	for _, s := range disturbed {
-		n.Disturb(s, true)
+		n.DisturbAll(s)
 	}
 	n.Nodes = []*Node{n}
 	return n.Run
@@ -39,11 +42,40 @@ func TestLateHandovers(t *testing.T) {
 	assert.Empty(t, late(1, 204250*time.Millisecond))
 	found := late(1, 204251*time.Millisecond)
 	require.Len(t, found, 1)
-	assert.Contains(t, found[0].Text, "whose turn came at 3m20s, returned 4.251s later")
-	assert.Empty(t, late(1, 220*time.Second, Span{120 * time.Second, 126 * time.Second}), "a watch may be silent for long")
-	assert.NotEmpty(t, late(1, 220*time.Second, Span{120 * time.Second, 124 * time.Second}))
+	assert.Contains(t, found[0].Text, "whose turn came at 3m20s, waited for 4.251s")
 	assert.Empty(t, late(3, 206250*time.Millisecond))
 	assert.NotEmpty(t, late(3, 206251*time.Millisecond))
+}
+
+func TestLateHandovers_CallThatGivesUp(t *testing.T) {
+	late := func(ended time.Duration) []history.Violation {
+		return oneNode(Plan{Workers: 1}).lateHandovers(history.History{
+			{Life: &history.Life{Name: "a", Token: 5, Deleted: 8, Gone: 20 * time.Second}},
+			{Life: &history.Life{Name: "a", Token: 7, Lease: 9, Created: time.Second}},
+			{Call: &history.Call{Op: "Lock", Name: "a", Lease: 9, Ended: ended, Return: ended, Error: "context canceled"}},
+		})
+	}
+	assert.Empty(t, late(19*time.Second))
+	assert.Empty(t, late(24*time.Second))
+	assert.NotEmpty(t, late(25*time.Second))
+}
+
+func TestJudgeNotice(t *testing.T) {
+	const s = time.Second
+	late := func(noticed time.Duration, fault func(*Conditions, Span), during Span) bool {
+		n := oneNode(Plan{Workers: 1}).Nodes[0]
+		fault(n.Conditions, during)
+		return n.judgeNotice("idle", Span{100 * s, noticed}, 10*s) != ""
+	}
+	outage, deadStream := (*Conditions).DisturbAll, (*Conditions).DisturbWatches
+
+	assert.True(t, late(105*s, outage, Span{0, 79 * s}), "the fault is long over")
+	assert.False(t, late(115*s, outage, Span{0, 99 * s}), "a TTL, a second, and four round trips")
+	assert.True(t, late(116*s, outage, Span{0, 99 * s}))
+	assert.False(t, late(215*s, outage, Span{0, 200 * s}), "the time of an outage does not count")
+	assert.True(t, late(216*s, outage, Span{0, 200 * s}))
+	assert.False(t, late(115*s, deadStream, Span{0, 200 * s}))
+	assert.True(t, late(116*s, deadStream, Span{0, 200 * s}), "reads have to make up for it")
 }
 
 func TestOpeningsOfBursts(t *testing.T) {
@@ -82,28 +114,4 @@ func TestTurnOf(t *testing.T) {
 	assert.EqualValues(t, 1, at)
 	_, ok = queue["b"].turnOf(history.Hold{Token: 8})
 	assert.False(t, ok, "the key ahead exists")
-}
-
-// An observer has four round trips and a quarter of a second to report a leader who lasts.
-func TestStaleObservers(t *testing.T) {
-	const name, at = "queue/election-0", 200 * time.Second
-	stale := func(reported time.Duration, token int64, lasts time.Duration, disturbed ...Span) []history.Violation {
-		r := oneNode(Plan{Workers: 1}, disturbed...)
-		r.followed = []followed{{r.Nodes[0], name, "Observe", 3, Span{100 * time.Second, 900 * time.Second}}}
-		return r.staleObservers(history.History{
-			{Life: &history.Life{Name: name, Token: 5, Created: 90 * time.Second, Deleted: 8, Gone: at}},
-			{Life: &history.Life{Name: name, Token: 7, Created: 120 * time.Second, Deleted: 9, Gone: at + lasts}},
-			{Sighting: &history.Sighting{Name: name, Stream: 3, Token: 5, At: 101 * time.Second}},
-			{Sighting: &history.Sighting{Name: name, Stream: 3, Token: token, At: reported}},
-			{Sighting: &history.Sighting{Name: name, Stream: 4, Token: 7, At: at}},
-		})
-	}
-	const bound = 4250 * time.Millisecond
-	assert.Empty(t, stale(at+bound, 7, time.Minute))
-	found := stale(at+bound+1, 7, time.Minute)
-	require.Len(t, found, 1)
-	assert.Contains(t, found[0].Text, "had not reported token 7, which led since 3m20s, 4.25s later")
-	assert.NotEmpty(t, stale(at+1, 6, time.Minute), "of another leader")
-	assert.Empty(t, stale(at+bound+1, 7, bound), "one who is gone by then need not be reported")
-	assert.Empty(t, stale(at+bound+1, 7, time.Minute, Span{150 * time.Second, 151 * time.Second}))
 }

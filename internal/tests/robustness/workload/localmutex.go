@@ -42,11 +42,16 @@ func (w *worker) mutexBurst(ctx context.Context) {
 func (w *worker) takeLocal(ctx context.Context, s *session, name string, m *concurrency.LocalMutex) {
 	c := call{op: "Do", name: name, lease: s.lease, limit: w.patience()}
 	var owned context.Context
-	hold := func(ctx context.Context, within bool) {
+	arrival := s.arrivals.arrive(name, "", w.Now())
+	defer s.arrivals.leave(arrival)
+
+	hold := func(ctx context.Context, within bool) ownership {
+		w.checkTurn(s.arrivals.serve(arrival))
 		defer w.exclude(s, name)()
-		o := w.owning(s, name, m.Rev(), m.IsOwner(), m)
+		o := w.owning(s, name, m.Rev(), m)
+		o.joint = true
 		if o.Passed = 1 + m.Seq(); o.Token == 0 || m.Rev() == 0 {
-			return // lost already
+			return o // lost already
 		}
 		if within {
 			o = o.within(ctx, s.ttl)
@@ -59,15 +64,11 @@ func (w *worker) takeLocal(ctx context.Context, s *session, name string, m *conc
 		w.shared[o.Token] = since
 		w.Run.mu.Unlock()
 		owned = w.hold(ctx, o)
+		return o
 	}
 	switch w.rnd.IntN(4) {
 	case 0:
-		_ = w.call(ctx, c, func(ctx context.Context) error {
-			return m.Do(ctx, func(ctx context.Context) error {
-				hold(ctx, true)
-				return nil
-			})
-		})
+		_ = w.call(ctx, c, w.withWork(c, m.Do, func(ctx context.Context) ownership { return hold(ctx, true) }))
 		return
 	case 1:
 		c.op = "LocalMutex.TryLock"
@@ -128,7 +129,7 @@ func (w *worker) useLocker(ctx context.Context, s *session, name string) {
 		return
 	}
 	end := w.exclude(s, name)
-	w.keep(ctx, s, name)
+	w.holdLocker(ctx, s, name)
 	end()
 	_ = w.callLocker("Locker.Unlock", name, s, l.Unlock)
 }
@@ -157,7 +158,7 @@ func (r *Run) passedOnTooLong(h history.History) (found []history.Violation) {
 			}
 			n, all, kept := r.node(hold.Client), Span{r.shared[hold.Token], hold.Start}, hold.Start-taken
 			trip := n.LongestRoundTrip(all) + time.Millisecond // a call takes some time even without a round trip
-			calm := n.longestCalm(all, forever) == all.Length()
+			calm := n.longestCalm(all, forever) == all.Length() && !n.retried(all)
 			r.judgedIf("served", calm)
 			if calm && kept > min(passingTrips*trip, longestPass) {
 				found = append(found, violation(n.lib.Name, "served", hold.Start,

@@ -155,7 +155,10 @@ func (w *worker) borrow(ctx context.Context) *session {
 	}) != nil {
 		return nil
 	}
-	return &session{Session: lent{s}, lease: s.Lease(), ttl: s.TTL(), left: make(chan struct{}), lent: true}
+	return &session{
+		Session: lent{s}, lease: w.leaseOf(s), ttl: s.TTL(), life: s.TTL() - w.service.margin,
+		left: make(chan struct{}), lent: true,
+	}
 }
 
 // lent implements [library.Session] with the session of a Locks.

@@ -49,7 +49,7 @@ func (r *Run) EvictWaiter(rnd *rand.Rand) {
 	}
 	if len(waiters) > 0 {
 		k := pick(rnd, waiters)
-		r.take(k.key, k.Token)
+		r.take(k)
 	}
 }
 
@@ -58,7 +58,7 @@ func (r *Run) EvictWaiter(rnd *rand.Rand) {
 func (r *Run) DeleteRevived() {
 	for _, k := range r.audit.queued() {
 		if k.Revived {
-			r.take(k.key, k.Token)
+			r.take(k)
 		}
 	}
 }

@@ -77,6 +77,9 @@ type Run struct {
 	deferred   []func() // checks that need to know all faults
 	endings    []ending
 	followed   []followed
+	glances    []glance
+	refusals   []refusal
+	evicted    map[int64]bool // the leases of which the operator has deleted a key
 	revoked    map[int64]revocation
 	orphaned   map[int64][]time.Duration // by lease, when its sessions were
 	denied     map[[2]string]string      // writes by key and value, and the error that says they were not committed
@@ -88,7 +91,7 @@ func New(host Host, p Plan, since time.Time, libs ...library.Library) (*Run, err
 	r := &Run{
 		Host: host, Plan: p, rec: history.NewRecorderSince(since), tally: history.Tally{},
 		calm: make(chan struct{}), resting: make(chan struct{}),
-		revoked: map[int64]revocation{}, orphaned: map[int64][]time.Duration{},
+		evicted: map[int64]bool{}, revoked: map[int64]revocation{}, orphaned: map[int64][]time.Duration{},
 		denied: map[[2]string]string{}, shared: map[int64]time.Duration{},
 	}
 	r.turns = make([]atomic.Int64, len(p.Demands))
@@ -105,9 +108,6 @@ func New(host Host, p Plan, since time.Time, libs ...library.Library) (*Run, err
 		n := &Node{
 			Run: r, Conditions: newConditions(p.exact()), Name: fmt.Sprintf("client-%d", i), lib: lib,
 			who: history.Who{Client: p.FirstClient + i, Package: lib.Name}, pending: map[*pendingCall]bool{},
-		}
-		if p.Repeats > 0 {
-			n.Disturb(Span{0, forever}, false)
 		}
 		if n.client, err = host.Connect(n.Name, n.dialOptions()...); err != nil {
 			r.Close()
@@ -211,6 +211,7 @@ type Node struct {
 	workers, background sync.WaitGroup
 	stop                context.CancelFunc
 	leads               bool         // calls RunLeader
+	holding             atomic.Int64 // holds that are in progress
 	bursting            atomic.Int64 // bursts of Mutex calls that are in progress or have just ended
 
 	pendingMu sync.Mutex // guards the fields below
@@ -232,7 +233,7 @@ func (n *Node) dialOptions() []grpc.DialOption {
 	if !n.here() {
 		return nil
 	}
-	return []grpc.DialOption{grpc.WithChainUnaryInterceptor(n.proxy.intercept, n.recordObserverReads)}
+	return []grpc.DialOption{grpc.WithChainUnaryInterceptor(n.passProxy, n.recordObserverReads)}
 }
 
 // start begins the work.
@@ -260,6 +261,9 @@ func (n *Node) start() {
 func (n *Node) rand(who string, i int) *rand.Rand {
 	return n.Rand(fmt.Sprintf("%s of %s, %d", who, n.Name, i))
 }
+
+// Holds reports whether a worker of the node holds a lock or leads.
+func (n *Node) Holds() bool { return n.holding.Load() > 0 }
 
 // here reports whether the node uses this package, and not upstream's.
 func (n *Node) here() bool { return n.lib.Name == library.Here.Name }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
 	upstream "go.etcd.io/etcd/client/v3/concurrency"
 
 	"example.com/etcd/concurrency"
@@ -25,8 +24,7 @@ type turn struct {
 	lock, try, unlock string // the names of the operations
 	acquire, ifFree   func(context.Context) error
 	release           func(context.Context) error
-	guard             func() clientv3.Cmp // nil if others may own at the same time
-	kind              string              // see history.Hold
+	kind              string // see history.Hold
 	most              int
 	also              []string // further names
 }
@@ -39,7 +37,7 @@ func (w *worker) write(ctx context.Context) {
 	m := concurrency.NewRWMutex(bare(w.session), name)
 	w.takeTurns(ctx, name, turn{
 		handle: m, lock: "Lock", try: "TryLock", unlock: "Unlock",
-		acquire: m.Lock, ifFree: m.TryLock, release: m.Unlock, guard: m.IsOwner,
+		acquire: m.Lock, ifFree: m.TryLock, release: m.Unlock,
 	})
 }
 
@@ -90,8 +88,7 @@ func (w *worker) several(ctx context.Context) {
 	m := concurrency.NewMultiMutex(bare(w.session), names...)
 	w.takeTurns(ctx, names[0], turn{
 		handle: multi{m}, lock: "Lock of all", try: "TryLock all", unlock: "Unlock of all",
-		acquire: m.Lock, ifFree: m.TryLock, release: m.Unlock,
-		guard: func() clientv3.Cmp { return m.IsOwner()[0] }, also: names[1:],
+		acquire: m.Lock, ifFree: m.TryLock, release: m.Unlock, also: names[1:],
 	})
 }
 
@@ -106,12 +103,7 @@ func (w *worker) takeTurns(ctx context.Context, name string, t turn) {
 		var err error
 		switch w.rnd.IntN(3) {
 		case 0:
-			err = w.callTurn(ctx, s, name, t, "Do", func(ctx context.Context) error {
-				return t.handle.Do(ctx, func(ctx context.Context) error {
-					w.hold(ctx, w.owningTurn(s, name, t).within(ctx, s.ttl))
-					return nil
-				})
-			})
+			err = w.doTurn(ctx, s, name, t)
 		case 1:
 			err = w.holdTurn(ctx, s, name, t, t.try, t.ifFree)
 		default:
@@ -123,15 +115,26 @@ func (w *worker) takeTurns(ctx context.Context, name string, t turn) {
 	}
 }
 
+func (w *worker) doTurn(ctx context.Context, s *session, name string, t turn) error {
+	c := call{op: "Do", name: name}
+	return w.callTurn(ctx, s, name, t, c.op, w.withWork(c, t.handle.Do, func(ctx context.Context) ownership {
+		o := w.owningTurn(s, name, t).within(ctx, s.ttl)
+		w.hold(ctx, o)
+		return o
+	}))
+}
+
 func (w *worker) holdTurn(
 	ctx context.Context, s *session, name string, t turn, op string, acquire func(context.Context) error,
 ) error {
 	if err := w.callTurn(ctx, s, name, t, op, acquire); err != nil {
 		return err
 	}
-	owned := w.hold(ctx, w.owningTurn(s, name, t))
+	o := w.owningTurn(s, name, t)
+	owned := w.hold(ctx, o)
 	err := w.callTurn(ctx, s, name, t, t.unlock, t.release)
 	w.checkReleased(t.unlock, name, owned)
+	w.writeAfterRelease(ctx, o)
 	return err
 }
 
@@ -140,7 +143,7 @@ func (w *worker) callTurn(
 	ctx context.Context, s *session, name string, t turn, op string, f func(context.Context) error,
 ) error {
 	began := w.Now()
-	err := w.call(ctx, call{op: op, name: name, lease: s.lease, limit: w.patience()}, f)
+	err := w.call(ctx, call{op: op, name: name, lease: s.lease, kind: t.kind, also: t.also, limit: w.patience()}, f)
 	for _, other := range t.also {
 		r := history.Call{Who: w.who, Op: history.Beside, Name: other, Lease: int64(s.lease), Call: began, Return: w.Now()}
 		if err != nil {
@@ -151,13 +154,9 @@ func (w *worker) callTurn(
 	return err
 }
 
-// owningTurn returns an ownership by the handle. Owners that share a lock write nothing, because their tokens are not ordered.
+// owningTurn returns an ownership by the handle.
 func (w *worker) owningTurn(s *session, name string, t turn) ownership {
-	var guard clientv3.Cmp
-	if t.guard != nil {
-		guard = t.guard()
-	}
-	o := w.owning(s, name, t.handle.Rev(), guard, t.handle)
+	o := w.owning(s, name, t.handle.Rev(), t.handle)
 	o.Kind, o.Most, o.also = t.kind, t.most, t.also
 	return o
 }

@@ -45,7 +45,7 @@ func (r *Run) deleteUnknownKeys() {
 	unknown := r.unknownKeys(r.rec.History())
 	for _, k := range r.audit.queued() {
 		if unknown(k.Life) {
-			r.take(k.key, k.Token)
+			r.take(k)
 		}
 	}
 }

@@ -84,6 +84,8 @@ func (w *worker) valuePrefix() string { return fmt.Sprintf("%d.%d-", w.who.Clien
 type call struct {
 	op, name string
 	lease    clientv3.LeaseID
+	kind     string        // of the lock for which it asks, see history.Hold
+	also     []string      // the further names of a MultiMutex
 	limit    time.Duration // of its context; 0: none; negative: the context has ended before the call
 	due      time.Duration // the longest that this package may take; 0: any time
 }
@@ -185,6 +187,8 @@ func (w *worker) patience() time.Duration {
 		return w.habit.limit
 	case closed(w.calm):
 		return 0
+	case w.Plan.Patient:
+		return between(w.rnd, 2*ttl, 20*ttl)
 	case w.Plan.Hasty && w.rnd.IntN(4) != 0: // about one to three round trips
 		return max(w.Plan.round(between(w.rnd, time.Millisecond, ttl)), time.Millisecond)
 	case w.rnd.IntN(3) == 0:

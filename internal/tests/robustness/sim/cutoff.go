@@ -1,0 +1,55 @@
+package sim
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"example.com/etcd/concurrency/internal/tests/library"
+	"example.com/etcd/concurrency/internal/tests/robustness/workload"
+)
+
+// holding selects the kinds of locks and elections whose holders notice a loss.
+func holding(name string) bool {
+	return either("lock", "kinds", "context", "election")(name) && name != "lock/orphan" && name != "kinds/upstream"
+}
+
+// isolate makes a world in which holders keep their locks for long while rivals wait, and are cut off from the server or
+// evicted. So many holds end with a loss, and the next begins as soon as etcd allows it. In half of the worlds streams
+// fail too, so that only a read shows what has happened.
+func (p *Plan) isolate(rnd *rand.Rand, _ workFunc) {
+	p.removeFaults()
+	p.Workers, p.Locks, p.Nested, p.Elections, p.Burst = 1, 2, 0, 1, 3
+	p.LongHolds, p.Patient, p.Busy, p.Think = 1, true, true, 200*time.Millisecond
+	p.TTLs, p.Trips = []int{2 + rnd.IntN(4)}, tripsIf(short)
+	p.Margins = p.Subject == library.Here.Name && rnd.IntN(4) != 0
+
+	evictions := some(rnd, workload.Actions, 0.5)
+	p.Actions = append(evictions, slices.Repeat([]workload.Action{cuttingOff}, len(evictions))...)
+	p.Inaction = p.ShortestTTL()
+	if rnd.IntN(2) == 0 {
+		p.Faults = []string{"stream-dead", "stream-cut"}
+	}
+}
+
+var cuttingOff = workload.Action{Name: "cut a holder off", Disturbs: true, Do: cutOff}
+
+// cutOff stalls all messages of a node that holds a lock, mostly for longer than its sessions live. Half of the time, its
+// connections break first.
+func cutOff(r *workload.Run, ctx context.Context, rnd *rand.Rand) string {
+	holders := slices.DeleteFunc(slices.Clone(r.Nodes), func(n *workload.Node) bool { return !n.Holds() })
+	if len(holders) == 0 {
+		return ""
+	}
+
+	n, ttl := pick(rnd, holders), r.Plan.ShortestTTL()
+	network, length := r.Host.(*world).networks[n.Name], between(rnd, ttl/2, 3*ttl/2)
+	n.DisturbAll(workload.Span{From: r.Now(), To: r.Now() + length + time.Millisecond})
+	network.Stall(length)
+	if rnd.IntN(2) == 0 {
+		network.Cut()
+	}
+	workload.Pause(ctx, length)
+	return n.Name
+}

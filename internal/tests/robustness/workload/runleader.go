@@ -1,0 +1,240 @@
+package workload
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/tests/robustness/history"
+)
+
+// A candidacy is one call of RunLeader, with what the checks need to know about it.
+type candidacy struct {
+	*worker
+	value       string
+	ttl, margin time.Duration
+	given       clientv3.LeaseID          // of WithLease, or 0
+	status      *concurrency.LeaderStatus // of WithStatus, or nil
+
+	working atomic.Bool
+	last    *term // nil until the work has returned once
+}
+
+// A term is one call of the work of RunLeader.
+type term struct {
+	ctx         context.Context
+	session     *concurrency.Session
+	returned    time.Duration
+	result      error
+	interrupted bool // its context had ended when it returned
+}
+
+// final reports whether RunLeader has to return the result of the term. It is called after the resignation.
+func (t *term) final() bool {
+	// Any other cause has come between the return of the work and the resignation.
+	resigned := errors.Is(context.Cause(t.ctx), concurrency.ErrElectionNotLeader)
+	ledToTheEnd := !t.interrupted && resigned
+	return ledToTheEnd || t.result == errWork
+}
+
+// runLeader calls RunLeader again and again. The pauses are short, because somebody has to lead soon after the faults.
+func (w *worker) runLeader(ctx context.Context) {
+	var status concurrency.LeaderStatus // which one call after the other may use
+	for Pause(ctx, min(w.think(), 5*time.Second)) {
+		c := &candidacy{worker: w, value: w.value(), ttl: time.Duration(pick(w.rnd, w.Plan.TTLs)) * time.Second}
+		if w.signal != nil || w.Plan.Margins {
+			c.margin = margin(c.ttl)
+		}
+		if w.rnd.IntN(2) == 0 {
+			c.status = &status
+		}
+
+		op := "RunLeader"
+		if !w.Plan.Undisclosed && w.rnd.IntN(4) == 0 {
+			op, c.given = "RunLeader on a lease", w.grant(ctx, c.ttl)
+		}
+		err := w.call(ctx, call{op: op, name: runElection, limit: between(w.rnd, 2*time.Second, time.Minute)}, c.run)
+		c.checkReturn(err)
+	}
+}
+
+// grant returns a new lease, or 0.
+func (w *worker) grant(ctx context.Context, ttl time.Duration) clientv3.LeaseID {
+	ctx, cancel := context.WithTimeout(ctx, ttl)
+	defer cancel()
+	resp, err := w.client.Grant(ctx, int64(ttl/time.Second))
+	if err != nil {
+		return 0
+	}
+	return resp.ID
+}
+
+// run calls RunLeader.
+func (c *candidacy) run(ctx context.Context) error {
+	opts := []concurrency.LeaderOption{
+		concurrency.WithTTL(int(c.ttl / time.Second)), concurrency.WithSafetyMargin(c.margin), concurrency.WithLease(c.given),
+	}
+	if c.status != nil {
+		opts = append(opts, concurrency.WithStatus(c.status))
+		stop := c.glanceAtStatus(ctx)
+		defer stop()
+	}
+	if c.rnd.IntN(2) == 0 {
+		report, stop := c.followLeaders(ctx)
+		defer stop()
+		opts = append(opts, concurrency.WithLeaders(report))
+	}
+	return concurrency.RunLeader(ctx, c.client, runElection, c.value, c.serve, opts...)
+}
+
+// followLeaders returns the function for WithLeaders, which must not be running or be called once stop is.
+func (c *candidacy) followLeaders(ctx context.Context) (report func(concurrency.Leader), stop func()) {
+	stream, since, ended := c.streams.Add(1), c.Now(), c.endOf(ctx)
+	last := &latest{name: runElection, how: "WithLeaders"}
+	record := c.leaderRecorder(ctx, stream, last)
+
+	var busy atomic.Bool
+	enter := func() {
+		wasBusy := busy.Swap(true)
+		c.expect("run", !wasBusy, "a call of WithLeaders overlaps with another, or outlasts RunLeader")
+	}
+	report = func(l concurrency.Leader) {
+		enter()
+		defer busy.Store(false)
+		record(l)
+		time.Sleep(time.Millisecond) // so that an overlap can show
+	}
+	return report, func() {
+		enter()
+		c.noteFollowed(last, stream, Span{since, cmp.Or(ended(), c.Now())})
+	}
+}
+
+// glanceAtStatus records every second whom the status names, until stop is called.
+func (c *candidacy) glanceAtStatus(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	since := c.Now()
+	go func() {
+		for Pause(ctx, time.Second) {
+			l := c.status.Leader()
+			g := glance{c.Node, Span{since, c.Now()}, c.valuePrefix(), leader{l.Rev, l.Value}}
+			if !Pause(ctx, instant) { // RunLeader was returning, and may have cleared the status
+				return
+			}
+
+			c.Run.mu.Lock()
+			c.glances = append(c.glances, g)
+			c.Run.mu.Unlock()
+		}
+	}()
+	return cancel
+}
+
+// serve is the work.
+func (c *candidacy) serve(ctx context.Context, e *concurrency.Election) error {
+	wasWorking := c.working.Swap(true)
+	defer c.working.Store(false)
+	c.expect("run", !wasWorking, "RunLeader runs two functions")
+	c.led.Add(1)
+	c.announce(runElection, e, c.value)
+	c.checkNewTerm(e.Session())
+
+	c.checkStatus(ctx, e)
+	c.holdLeadership(ctx, e)
+	if c.rnd.IntN(8) == 0 {
+		c.stepDown(ctx, e)
+	}
+	c.checkStatus(ctx, e)
+
+	t := &term{ctx: ctx, session: e.Session(), returned: c.Now(), interrupted: ctx.Err() != nil}
+	switch {
+	case c.rnd.IntN(6) == 0:
+		t.result = errWork
+	case t.interrupted: // each of these only reports the end of the leadership
+		t.result = pick(c.rnd, []error{nil, ctx.Err(), fmt.Errorf("stopped: %w", context.Cause(ctx))})
+	}
+	c.last = t
+	return t.result
+}
+
+// holdLeadership holds the leadership that RunLeader has acquired. If it was lost already, its context must have ended.
+func (c *candidacy) holdLeadership(ctx context.Context, e *concurrency.Election) {
+	o := ownership{
+		Hold: history.Hold{
+			Who: c.who, Name: runElection, Token: e.Rev(), Lease: int64(c.leaseOf(e.Session())), Rev: e.Header().GetRevision(),
+		},
+		guards: guardsOf(e), deadline: e.Session().Deadline, margin: c.margin,
+	}
+	switch {
+	case e.Key() != "":
+		c.hold(ctx, o.within(ctx, c.ttl))
+	case ctx.Err() == nil:
+		c.violate("handle", "the election of RunLeader does not lead, and the context lives")
+	}
+}
+
+// stepDown resigns during the work, which ends the term.
+func (c *candidacy) stepDown(ctx context.Context, e *concurrency.Election) {
+	_ = e.Resign(ctx) // after an error, the handle does not lead either
+	c.expect("handle", ctx.Err() != nil, "the context of RunLeader's work lives after Resign")
+}
+
+// checkNewTerm checks that a term may begin, and that it has the right session.
+func (c *candidacy) checkNewTerm(s *concurrency.Session) {
+	if c.last == nil {
+		return
+	}
+
+	c.Judged("run")
+	switch former := c.last.session; {
+	case c.last.final():
+		c.violate("run", "RunLeader leads again after its work has finished with %v", c.last.result)
+	case former.Ctx().Err() == nil:
+		c.violate("run", "RunLeader leads again, and its former session lives")
+	case s.TTL() != former.TTL():
+		c.violate("run", "RunLeader leads with a TTL of %v after one of %v", s.TTL(), former.TTL())
+	}
+}
+
+// checkStatus checks the status during the work. It looks at the context before and after, because that may end meanwhile.
+func (c *candidacy) checkStatus(ctx context.Context, e *concurrency.Election) {
+	if c.status == nil {
+		return
+	}
+
+	ended := ctx.Err() != nil
+	leading, named, health := c.status.Leading(), c.status.Leader(), c.status.Health()
+	switch {
+	case ended:
+		c.expect("status", !leading && health != nil, "after its term, a status has Leading %t and Health %v", leading, health)
+	case ctx.Err() == nil:
+		healthy := health == nil || errors.Is(health, concurrency.ErrNoAnswer)
+		c.expect("status", leading && healthy, "during its term, a status has Leading %t and Health %v", leading, health)
+		c.expect("status", named.Rev == e.Rev(), "during the term of token %d of %q, its status names %+v", e.Rev(), runElection, named)
+	}
+}
+
+// checkReturn checks the result of RunLeader, and what it has left. [history.Check] finds errors that it must not return.
+func (c *candidacy) checkReturn(err error) {
+	c.expect("run", !c.working.Load(), "RunLeader has returned before its work")
+	if c.status != nil {
+		leading, health := c.status.Leading(), c.status.Health()
+		c.expect("status", !leading && health != nil, "after RunLeader, a status has Leading %t and Health %v", leading, health)
+	}
+
+	switch t := c.last; {
+	case t != nil && t.final():
+		c.expect("run", errors.Is(err, t.result), "RunLeader returned %v after its work had finished with %v", err, t.result)
+	case t == nil || t.interrupted:
+		c.expect("run", err != nil, "RunLeader returned nil although its work did not lead to the end")
+	}
+	if c.last != nil {
+		c.checkRevoked("RunLeader", c.leaseOf(c.last.session), c.last.returned)
+	}
+}
