@@ -106,7 +106,7 @@ func (t *trace) storms(p Plan, h history.History) (found []workload.Found) {
 		sessions++
 	}
 	most := 5 * sessions // four, and one at the edge
-	if p.ForeignLease {
+	if p.WrappedLease {
 		most *= repeats
 	}
 

@@ -48,6 +48,7 @@ func (r *Run) Audit(events []*mvccpb.Event, err error) {
 	defer a.mu.Unlock()
 	a.err = cmp.Or(a.err, err)
 	for _, ev := range events {
+		ev := &mvccpb.Event{Type: ev.Type, Kv: r.Plan.localKV(ev.Kv)}
 		a.change(ev)
 		a.standings.change(ev)
 		a.rev = ev.Kv.ModRevision

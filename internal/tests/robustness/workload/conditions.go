@@ -64,6 +64,20 @@ func (c *Conditions) DisturbAll(s Span) {
 	c.Disturb(s, true)
 }
 
+// DisturbFrom is DisturbAll for a span whose end is not known yet.
+func (c *Conditions) DisturbFrom(from time.Duration) (end func(to time.Duration)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	call, renewal := len(c.calls), len(c.renewals)
+	c.calls, c.renewals = append(c.calls, Span{from, forever}), append(c.renewals, Span{from, forever})
+
+	return func(to time.Duration) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.calls[call].To, c.renewals[renewal].To = to, to
+	}
+}
+
 // DisturbWatches records that streams of watches may be dead or late in a span, while requests are answered. It has to
 // last for as long as the client may keep such a stream. Changes then have to be noticed within a TTL.
 func (c *Conditions) DisturbWatches(s Span) {

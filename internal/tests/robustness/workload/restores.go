@@ -15,6 +15,7 @@ import (
 // Restored tells the run that a backup was restored, which has these keys at the revision rev. The server has been
 // down since the time stopped. The changes after rev are passed to [Run.Audit] again.
 func (r *Run) Restored(stopped time.Duration, kvs []*mvccpb.KeyValue, rev int64) {
+	kvs = r.Plan.localKVs(kvs)
 	a, now := r.audit, r.Now()
 	a.mu.Lock()
 	defer a.mu.Unlock()

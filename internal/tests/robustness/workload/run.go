@@ -31,7 +31,7 @@ const (
 	barriers = queues + "barrier-"
 )
 
-// Host is where a run happens: virtual time with one server, or real time with several.
+// Host is where a run happens: one server or a cluster, in virtual or in real time.
 type Host interface {
 	// Connect returns a new client. The run closes it.
 	Connect(name string, opts ...grpc.DialOption) (*clientv3.Client, error)
@@ -104,6 +104,7 @@ func New(host Host, p Plan, since time.Time, libs ...library.Library) (*Run, err
 	if r.Operator, err = host.Connect("operator"); err != nil {
 		return nil, err
 	}
+	p.UseNamespace(r.Operator)
 	for i, lib := range libs {
 		n := &Node{
 			Run: r, Conditions: newConditions(p.exact()), Name: fmt.Sprintf("client-%d", i), lib: lib,
@@ -113,7 +114,7 @@ func New(host Host, p Plan, since time.Time, libs ...library.Library) (*Run, err
 			r.Close()
 			return nil, err
 		}
-		n.replaceLease(n.client)
+		p.apply(n.client)
 		r.Nodes = append(r.Nodes, n)
 	}
 	return r, nil
@@ -217,16 +218,6 @@ type Node struct {
 	pendingMu sync.Mutex // guards the fields below
 	pending   map[*pendingCall]bool
 	latests   []*latest
-}
-
-// foreignLease stands for a Lease with which a program has replaced that of its client. The package then renews with single
-// calls instead of a stream.
-type foreignLease struct{ clientv3.Lease }
-
-func (n *Node) replaceLease(client *clientv3.Client) {
-	if n.Plan.ForeignLease {
-		client.Lease = foreignLease{client.Lease}
-	}
 }
 
 func (n *Node) dialOptions() []grpc.DialOption {

@@ -94,7 +94,7 @@ func (w *worker) checkWorkContext(c call, j job) {
 		w.violate("handle", "another handle has released %q during %s", c.name, c.op)
 	case j.ctx.Err() == nil:
 		w.violate("handle", "the context of %q lives after %s", c.name, c.op)
-	case late > instant+w.Plan.Slack:
+	case late > w.Plan.allowance():
 		w.violate("handle", "the context of %s of %q lived for %v after its work had returned", c.op, c.name, late)
 	}
 }
