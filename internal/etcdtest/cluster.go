@@ -277,6 +277,9 @@ func membership(client *clientv3.Client, change func(ctx context.Context) error)
 		ctx, cancel := context.WithTimeout(client.Ctx(), patience)
 		defer cancel()
 		err = change(ctx)
+		if errors.Is(err, rpctypes.ErrUnhealthy) {
+			<-ctx.Done() // etcd refuses until all members have been connected for five seconds
+		}
 		return err == nil || client.Ctx().Err() != nil
 	})
 	return err

@@ -127,12 +127,20 @@ func (c *Cluster) InProcess(tb testing.TB) *clientv3.Client {
 // Server is the etcd server of member 0. It takes embedded servers.
 func (c *Cluster) Server(tb testing.TB) *etcdserver.EtcdServer {
 	tb.Helper()
-	m := c.members[0]
-	m.mu.Lock()
-	srv, ok := m.running.(*embedded)
-	m.mu.Unlock()
-	if !ok {
+	server := c.Running(0)
+	if server == nil {
 		tb.Fatal(errNotEmbedded)
 	}
-	return srv.etcd.Server
+	return server
+}
+
+// Running is the etcd server of member i, or nil if it is stopped or not embedded.
+func (c *Cluster) Running(i int) *etcdserver.EtcdServer {
+	m := c.members[i]
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if srv, ok := m.running.(*embedded); ok {
+		return srv.etcd.Server
+	}
+	return nil
 }

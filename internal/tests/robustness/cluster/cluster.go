@@ -1,0 +1,235 @@
+// Package cluster plays a workload on three members of etcd, and causes their faults. The command chaos uses it in real
+// time, and the simulation in virtual time.
+//
+// The members run in this process, with Raft, TLS between them, and gRPC. Each connection passes a proxy, which can break,
+// hold or delay it. Some clients also pass a gateway, which speaks HTTP/2:
+//
+//	client ── proxy ── (gateway) ── member ── proxy ── member
+//
+// faults.go lists the faults. [Cluster.Storm] causes many at a time. [Cluster.Episodes] leaves calm times between them, in
+// which the promises about time apply, and puts two more properties on trial:
+//
+//	failover  while one member was bad, a client with the failover options lost its session, or one of its calls
+//	          failed or was late
+//	login     after its token had become invalid, a client logged in for more than one request, or a call failed; it
+//	          tried a refused password too often, or did not notice that the password works again
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/embed"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+	"google.golang.org/grpc"
+
+	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/tests/library"
+	"example.com/etcd/concurrency/internal/tests/robustness/workload"
+)
+
+const members = 3
+
+// Config describes a cluster and its clients.
+type Config struct {
+	Plan  workload.Plan
+	Nodes []Node
+	Auth  Auth
+	Dir   string // an existing folder for the logs of the members
+}
+
+// virtual reports whether the cluster runs in virtual time.
+func (c Config) virtual() bool { return c.Plan.Slack == 0 }
+
+// Node describes a client of the workload.
+type Node struct {
+	Library library.Library
+	Route
+}
+
+// Cluster is three members as the host of a workload.
+type Cluster struct {
+	Config
+	workload.Leases
+	Run *workload.Run
+	// Guest is the process that faults may pause; see [Guest]. It has to be set before they begin.
+	Guest Process
+
+	etcd     *etcdtest.Cluster
+	gateways []*gateway              // by member
+	all      []*connections          // of all clients but the operator and the guest
+	byNode   map[string]*connections // those of the nodes
+
+	troubledSince atomic.Pointer[time.Time] // nil between episodes
+}
+
+// Start starts the members, and connects the nodes.
+func Start(config Config) (*Cluster, error) {
+	c := &Cluster{Config: config, byNode: map[string]*connections{}}
+	if err := c.start(); err != nil {
+		c.Close()
+		return nil, err
+	}
+	return c, nil
+}
+
+func (c *Cluster) start() (err error) {
+	if err := c.writeSecret(); err != nil {
+		return err
+	}
+	c.etcd, err = etcdtest.Start(etcdtest.Members(members), etcdtest.PeerProxies(), etcdtest.Config(c.configure))
+	if err != nil {
+		return err
+	}
+	if err := c.enableAuth(); err != nil {
+		return err
+	}
+	for _, endpoint := range c.etcd.Endpoints() {
+		c.gateways = append(c.gateways, newGateway(endpoint))
+	}
+
+	var libs []library.Library
+	for _, n := range c.Nodes {
+		libs = append(libs, n.Library)
+	}
+	c.Run, err = workload.New(c, c.Plan, time.Now(), libs...)
+	return err
+}
+
+// configure is called before each start of a member.
+func (c *Cluster) configure(i int, cfg *embed.Config) {
+	logging := zap.NewProductionConfig()
+	logging.OutputPaths = []string{filepath.Join(c.Dir, fmt.Sprintf("member-%d.log", i))}
+	logging.ErrorOutputPaths, logging.Sampling = logging.OutputPaths, nil
+	if logger, err := logging.Build(zap.Hooks(slowPublishing)); err == nil {
+		cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(logger)
+	}
+
+	// A member that is cut off says hello dozens of times a second, and with TLS 1.3 it would make new keys each time.
+	cfg.TlsMaxVersion = string(tlsutil.TLSVersion12)
+
+	c.configureTokens(cfg)
+	if c.virtual() {
+		// Waiting costs nothing there, so elections take as long as in production.
+		defaults := embed.NewConfig()
+		cfg.TickMs, cfg.ElectionMs = defaults.TickMs, defaults.ElectionMs
+	}
+}
+
+// slowPublishing is a hook of a member's log. A member that starts on a long log repeats its first proposal without a pause
+// until the log is applied. In virtual time, nobody else would ever run.
+func slowPublishing(e zapcore.Entry) error {
+	if strings.HasPrefix(e.Message, "failed to publish local member") {
+		time.Sleep(time.Millisecond)
+	}
+	return nil
+}
+
+// Close closes the clients and stops the members.
+func (c *Cluster) Close() {
+	if c.Run != nil {
+		c.Run.Close()
+	}
+	for _, conns := range c.all {
+		conns.close()
+	}
+	for _, g := range c.gateways {
+		g.close()
+	}
+	if c.etcd != nil {
+		c.etcd.Close()
+	}
+}
+
+// Live lets the nodes work while disturb causes faults, and returns its error. See [workload.Run.Live].
+func (c *Cluster) Live(disturb func() error) (err error) {
+	stop := c.startAudit()
+	defer stop()
+
+	c.Run.Live(func() { err = disturb() })
+	return err
+}
+
+// Connect implements [workload.Host]. No fault affects the connections of the operator.
+func (c *Cluster) Connect(name string, opts ...grpc.DialOption) (*clientv3.Client, error) {
+	if name == "operator" {
+		return clientv3.New(c.Auth.config(Root, c.etcd.Endpoints()))
+	}
+
+	conns, err := c.newConnections(c.Nodes[len(c.byNode)].Route)
+	if err != nil {
+		return nil, err
+	}
+	c.byNode[name] = conns
+	return c.ConnectBeside(context.Background(), name, opts...)
+}
+
+// ConnectBeside implements [workload.Host].
+func (c *Cluster) ConnectBeside(ctx context.Context, node string, opts ...grpc.DialOption) (*clientv3.Client, error) {
+	conns := c.byNode[node]
+	config := c.Auth.config(c.Auth.User, conns.endpoints())
+	config.Context = ctx
+	return conns.dial(config, append(c.DialOptions(), opts...)...)
+}
+
+// Revision implements [workload.Host].
+func (c *Cluster) Revision() (int64, bool) {
+	if c.virtual() {
+		// The audit takes no time there, so it knows of a change before any client can.
+		return max(c.Run.Audited(), 1), true
+	}
+
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	resp, err := c.Run.Operator.Get(ctx, "revision")
+	if err != nil {
+		return 0, false
+	}
+	return resp.Header.Revision, true
+}
+
+// LeaseTTL implements [workload.Host]. No member can be sure that it still leads, so none can tell.
+func (c *Cluster) LeaseTTL(clientv3.LeaseID) (time.Duration, bool) { return 0, false }
+
+// Delay implements [workload.Host]. A request may have been held since the episode began.
+func (c *Cluster) Delay() time.Duration {
+	if since := c.troubledSince.Load(); since != nil {
+		return time.Since(*since)
+	}
+	return 0
+}
+
+// leaderAmong returns the member that all of the given ones take for the leader, if it is one of them.
+func (c *Cluster) leaderAmong(voters []int) (leader int, ok bool) {
+	leader, votes := -1, map[uint64]bool{}
+	for _, m := range voters {
+		server := c.etcd.Running(m)
+		if server == nil {
+			return 0, false
+		}
+		votes[server.Lead()] = true
+		if server.Leader() == server.MemberID() {
+			leader = m
+		}
+	}
+	return leader, leader >= 0 && len(votes) == 1
+}
+
+// leader returns the member that a majority takes for the leader, or any if there is none.
+func (c *Cluster) leader() int {
+	for m := range members {
+		if leader, ok := c.leaderAmong(others(m)); ok {
+			return leader
+		}
+	}
+	return 0
+}
+
+func others(m int) []int { return []int{(m + 1) % members, (m + 2) % members} }

@@ -1,0 +1,231 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/rawclient"
+	"example.com/etcd/concurrency/internal/tests/robustness/workload"
+)
+
+// The sessions of a trial are the shortest that the manual recommends.
+const (
+	trialTTL    = 10 * time.Second
+	trialMargin = 2 * time.Second
+)
+
+// What docs/failover.md promises. The time in which the good members have no leader comes on top.
+const (
+	callMoves  = time.Second               // "a fraction of a second"
+	waitMoves  = trialTTL/3 + callMoves    // for a process that sends nothing else
+	watchMoves = 6*time.Second + callMoves // "about 5 s"
+)
+
+// A failoverTrial makes one member bad while two clients with the failover options work. The busy one sends requests all
+// the time. The idle one only waits for a lock.
+type failoverTrial struct {
+	*trial
+	busy, idle *concurrency.Session
+	leaderless atomic.Int64 // for how long the good members have had no leader so far
+}
+
+func (i injector) tryFailover(context.Context) (string, error) {
+	t := &failoverTrial{trial: i.newTrial("failover")}
+	return t.play(t.steps)
+}
+
+func (t *failoverTrial) steps() (err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 3*trialTTL)
+	defer cancel()
+	route := Route{Failover: true, KeepAlive: some(t.rnd), Gateway: t.rnd.IntN(4) == 0}
+	if t.busy, err = t.open(route); err != nil {
+		return err
+	}
+	if t.idle, err = t.open(route); err != nil {
+		return err
+	}
+	bad, err := t.chooseMember(ctx)
+	if err != nil {
+		return err
+	}
+	a := pick(t.rnd, []ailment{frozen, frozen, isolated, mute, slow, dead})
+	t.setting = fmt.Sprintf("member %d is %s, member %d has led, and the clients have %+v", bad, a.name, t.leader(), route)
+
+	// The member stays bad for longer than a session lives.
+	onset, later := between(t.rnd, time.Second, 4*time.Second), between(t.rnd, 0, 2*time.Second)
+	length := onset + trialTTL + 2*time.Second
+	ctx, stop := context.WithTimeout(ctx, length)
+	defer stop()
+	var work sync.WaitGroup
+	work.Go(func() { t.repeat(ctx, t.lock) })
+	work.Go(func() { t.repeat(ctx, t.read) })
+	work.Go(func() { t.writeOnce(ctx) })
+	work.Go(func() { t.handOver(onset + later) })
+	work.Go(func() { t.watch(onset + later) })
+
+	time.Sleep(onset)
+	if !a.canLead {
+		work.Go(func() { t.countLeaderless(ctx, others(bad)) })
+	}
+	err = a.begin(t.Cluster, bad)
+	work.Wait()
+
+	for _, s := range []*concurrency.Session{t.busy, t.idle} {
+		t.expect(s.Ctx().Err() == nil, "a session was lost: %v", context.Cause(s.Ctx()))
+	}
+	return errors.Join(err, a.end(t.Cluster, bad))
+}
+
+// open returns a session of a new client.
+func (t *failoverTrial) open(route Route) (*concurrency.Session, error) {
+	client, err := t.connect(route, t.Auth.User)
+	if err != nil {
+		return nil, err
+	}
+	s, err := concurrency.NewSession(client, concurrency.WithTTL(int(trialTTL/time.Second)), concurrency.WithSafetyMargin(trialMargin))
+	if err != nil {
+		return nil, err
+	}
+	t.atEnd(func() { s.Close() })
+	return s, nil
+}
+
+// chooseMember returns one whose fault the clients have to notice: the leader, or the member that one of them uses.
+func (t *failoverTrial) chooseMember(ctx context.Context) (int, error) {
+	if t.rnd.IntN(4) == 0 {
+		return t.leader(), nil
+	}
+
+	resp, err := pick(t.rnd, []*concurrency.Session{t.busy, t.busy, t.idle}).Client().Get(ctx, t.prefix)
+	if err != nil {
+		return 0, err
+	}
+	for m := range members {
+		if uint64(t.etcd.Running(m).MemberID()) == resp.Header.MemberId {
+			return m, nil
+		}
+	}
+	return 0, fmt.Errorf("no member has the ID %x", resp.Header.MemberId)
+}
+
+// countLeaderless keeps t.leaderless up to date until ctx ends.
+func (t *failoverTrial) countLeaderless(ctx context.Context, good []int) {
+	const interval = 10 * time.Millisecond
+	for workload.Pause(ctx, interval) {
+		if _, ok := t.leaderAmong(good); !ok {
+			t.leaderless.Add(int64(interval))
+		}
+	}
+}
+
+// errExcused is the result of a call that has met a limit in maintainers/limits.md.
+var errExcused = errors.New("excused")
+
+// within requires that a call succeeds within the limit, not counting an election among the members.
+func (t *failoverTrial) within(limit time.Duration, what string, call func(context.Context) error) {
+	ctx, cancel := context.WithTimeout(context.Background(), limit+trialTTL)
+	defer cancel()
+	began, before := time.Now(), t.leaderless.Load()
+	err := call(ctx)
+	if errors.Is(err, errExcused) {
+		t.Run.Excused(t.property)
+		return
+	}
+
+	took, election := time.Since(began), time.Duration(t.leaderless.Load()-before)
+	t.expect(err == nil && took-election <= limit, "%s returned %v after %v, of which %v were without a leader", what, err, took, election)
+}
+
+func (t *failoverTrial) repeat(ctx context.Context, work func()) {
+	for workload.Pause(ctx, 300*time.Millisecond) {
+		work()
+	}
+}
+
+func (t *failoverTrial) lock() {
+	m := concurrency.NewMutex(t.busy, t.prefix+"free")
+	t.within(callMoves, "Lock", m.Lock)
+	time.Sleep(100 * time.Millisecond)
+	t.within(callMoves, "Unlock", m.Unlock)
+}
+
+func (t *failoverTrial) read() {
+	t.within(callMoves, "a read of the program", func(ctx context.Context) error {
+		before := t.leaderless.Load()
+		_, err := t.busy.Client().Get(ctx, t.prefix)
+
+		// No member is better than another during an election, so a gateway can use up the retries of etcd's client.
+		if rawclient.HTTPStatus(err) != 0 && t.leaderless.Load() > before {
+			return errExcused
+		}
+		return err
+	})
+}
+
+// writeOnce writes one key after another until ctx ends. A write may fail, but must not be applied twice, not even when
+// the bad member has recovered.
+func (t *failoverTrial) writeOnce(ctx context.Context) {
+	prefix, client := t.prefix+"written/", t.busy.Client()
+	t.repeat(ctx, func() {
+		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+		defer cancel()
+		_, _ = client.Txn(ctx).Then(clientv3.OpPut(fmt.Sprint(prefix, t.Run.Now()), "")).Commit()
+	})
+
+	t.atEnd(func() {
+		time.Sleep(time.Second)
+		t.within(trialTTL, "the search for writes that were applied twice", func(ctx context.Context) error {
+			once := clientv3.Compare(clientv3.Version(prefix), "=", 1).WithPrefix()
+			resp, err := client.Txn(ctx).If(once).Commit()
+			if err == nil && !resp.Succeeded {
+				return errors.New("one was found")
+			}
+			return err
+		})
+	})
+}
+
+// handOver lets the busy client hold a lock for the given time, while the idle one waits for it.
+func (t *failoverTrial) handOver(after time.Duration) {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	holder, waiter := concurrency.NewMutex(t.busy, t.prefix+"wanted"), concurrency.NewMutex(t.idle, t.prefix+"wanted")
+	t.within(callMoves, "Lock", holder.Lock)
+	held, acquired := holder.Ctx(), make(chan error, 1)
+	go func() { acquired <- waiter.Lock(ctx) }()
+
+	time.Sleep(after)
+	t.expect(held.Err() == nil, "a lock was lost: %v", context.Cause(held))
+	t.within(callMoves, "Unlock", holder.Unlock)
+	t.within(waitMoves, "the wait for a lock that had been released", func(ctx context.Context) error {
+		context.AfterFunc(ctx, cancel)
+		return <-acquired
+	})
+}
+
+// watch lets the program watch a key that appears after the given time.
+func (t *failoverTrial) watch(after time.Duration) {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	name := t.prefix + "watched"
+	events := t.busy.Client().Watch(ctx, name, clientv3.WithPrefix())
+
+	// A lock writes the key, because a write of the program may fail.
+	time.Sleep(after)
+	t.within(callMoves, "Lock", concurrency.NewMutex(t.busy, name).Lock)
+	t.within(watchMoves, "a watch of the program", func(ctx context.Context) error {
+		context.AfterFunc(ctx, cancel)
+		resp := <-events
+		if len(resp.Events) > 0 || resp.CompactRevision > 0 { // the latter is the documented price of a move
+			return nil
+		}
+		return fmt.Errorf("no event: %v", resp.Err())
+	})
+}
