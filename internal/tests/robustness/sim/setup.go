@@ -1,0 +1,43 @@
+package sim
+
+import (
+	"fmt"
+	"math/rand/v2"
+)
+
+// drawSetup draws what any world may have. It has a source of its own, which leaves the rest of the plan as it is.
+func (p *Plan) drawSetup(o Options) {
+	rnd := rand.New(rand.NewPCG(p.Seed, 1))
+	if rnd.IntN(4) == 0 {
+		p.Namespace = "tenant/"
+	}
+
+	// With a wrapped KV, a Mutex sends neither batches nor short joins.
+	needsOwnKV := p.World == "batches" || p.World == "streaks"
+	p.WrappedKV = rnd.IntN(6) == 0 && !needsOwnKV
+
+	// A wrapped Watcher hides a restore from the library; see maintainers/limits.md.
+	p.WrappedWatcher = rnd.IntN(6) == 0 && !p.Restores
+
+	// Pauses would keep events from coinciding, which is the point of a plan with steps.
+	mayPause := !o.Plain && p.Step == 0
+	p.Pauses = rnd.IntN(3) == 0 && mayPause
+}
+
+// describeSetup lists how the clients differ from plain ones.
+func (p Plan) describeSetup() (parts []string) {
+	add := func(has bool, text string) {
+		if has {
+			parts = append(parts, text)
+		}
+	}
+	add(p.Namespace != "", "a namespace")
+	add(p.WrappedKV, "a wrapped KV")
+	add(p.WrappedWatcher, "a wrapped Watcher")
+	add(p.WrappedLease, "a wrapped Lease")
+	add(p.Undisclosed, "no lease is disclosed")
+	add(p.Pauses, "pauses at mutexes")
+	add(p.Auth.User != "", fmt.Sprintf("logins %+v", p.Auth))
+	add(p.Routes != nil, fmt.Sprintf("routes %+v", p.Routes))
+	return parts
+}
