@@ -3,6 +3,7 @@ package cluster
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
@@ -28,7 +29,9 @@ func (t *trial) connect(route Route, user string, opts ...grpc.DialOption) (*cli
 	if err != nil {
 		return nil, err
 	}
-	client, err := conns.dial(t.Auth.config(user, conns.endpoints()), opts...)
+	config := t.Auth.config(user, conns.endpoints())
+	config.DialTimeout = 5 * time.Second // for the first login
+	client, err := conns.dial(config, opts...)
 	if err != nil {
 		return nil, err
 	}

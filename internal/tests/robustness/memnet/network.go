@@ -40,12 +40,13 @@ func (n *Network) Listen(address string) (net.Listener, error) {
 	if err != nil {
 		return nil, opError("listen", err)
 	}
-	if at.Port == 0 {
-		at = n.newAddress()
-	}
 
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	if at.Port == 0 {
+		at.Port = n.nextPort
+		n.nextPort++
+	}
 	if n.listeners[at.Port] != nil {
 		return nil, opError("listen", syscall.EADDRINUSE)
 	}
@@ -65,7 +66,8 @@ func (n *Network) Dial(ctx context.Context, address string) (net.Conn, error) {
 		return nil, opError("dial", err)
 	}
 
-	from, up, down := n.newAddress(), newPipe(), newPipe()
+	from := &net.TCPAddr{IP: to.IP} // without a port, because members that are cut off would use them all up
+	up, down := newPipe(), newPipe()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	l := n.listeners[to.Port]
@@ -74,13 +76,6 @@ func (n *Network) Dial(ctx context.Context, address string) (net.Conn, error) {
 	}
 	l.backlog <- &conn{network: n, local: to, remote: from, in: up, out: down}
 	return &conn{network: n, local: from, remote: to, in: down, out: up}, nil
-}
-
-func (n *Network) newAddress() *net.TCPAddr {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.nextPort++
-	return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: n.nextPort}
 }
 
 // carry shows data to the observer, and returns when it is going to arrive.
