@@ -235,10 +235,15 @@ func (c *candidacy) reportLeaders(ctx context.Context, f func(Leader)) (stop fun
 	ctx, cancel := context.WithCancel(ctx)
 	var reporting sync.WaitGroup
 	reporting.Go(func() {
-		for leader, err := range leaders(ctx, observer) {
-			if err == nil {
-				f(leader)
+		for ctx.Err() == nil {
+			for leader, err := range leaders(ctx, observer) {
+				if err == nil {
+					f(leader)
+				}
 			}
+
+			// A read was refused, which the candidate may outlast. It is repeated about as rarely as an audit.
+			retry.Sleep(ctx, retry.Jitter(observer.FailoverTimeout/2))
 		}
 	})
 	return func() {

@@ -95,6 +95,30 @@ func TestRunLeader_WaitsForWithLeaders(t *testing.T) {
 	})
 }
 
+func TestRunLeader_ReportsLeadersAgainAfterARefusal(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		rivals, _ := b.Client("rivals")
+		c, network := b.Client("follower")
+		_, stopFirst := runWithStatus(t, rivals, "first")
+		_, stopSecond := runWithStatus(t, rivals, "second")
+		defer stopSecond()
+		status, stop := runWithStatus(t, c, "follower")
+		defer stop()
+
+		// The follower has to read the value of the next leader.
+		network.Set("refused-ResourceExhausted", 1)
+		stopFirst()
+		time.Sleep(200 * time.Millisecond)
+		network.Calm()
+		require.Equal(t, "first", status.Leader().Value)
+
+		time.Sleep(10 * time.Second)
+		assert.Equal(t, "second", status.Leader().Value)
+		assert.NoError(t, status.Health())
+	})
+}
+
 // runWithStatus starts a candidate of the election "job" and lets it settle.
 func runWithStatus(t *testing.T, c *clientv3.Client, value string) (status *concurrency.LeaderStatus, stop func()) {
 	status = new(concurrency.LeaderStatus)
