@@ -2,6 +2,7 @@ package history
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"math"
 	"slices"
@@ -77,8 +78,8 @@ var legitimate = map[string][]string{
 	"Unlock of all": {},
 }
 
-// checkErrors finds errors that this package must not return: those that are not legitimate while the context lives, and at
-// any time errors about revisions, which are internal to the package.
+// checkErrors finds errors that this package must not return: those that are neither legitimate nor that of a context
+// that has ended, and errors about revisions, which are internal to the package.
 func checkErrors(h History, tally Tally) (found []Violation) {
 	for _, c := range all(h, func(r Record) *Call { return r.Call }) {
 		if c.Package != Here || c.Error == "" {
@@ -90,10 +91,10 @@ func checkErrors(h History, tally Tally) (found []Violation) {
 		}
 
 		may, listed := legitimate[c.Op]
-		judged := listed && c.Ended == 0
-		tally.JudgeIf("error", judged)
+		tally.JudgeIf("error", listed)
 		expired := c.Error == leaseExpired && slices.Contains(may, leaseNotFound)
-		wrong := judged && !expired && !slices.Contains(may, c.Error)
+		documented := expired || slices.Contains(may, c.Error) || c.reportsItsEnd()
+		wrong := listed && !documented
 		for _, internal := range []string{"future revision", "compacted"} {
 			wrong = wrong || strings.Contains(c.Error, internal)
 		}
@@ -103,6 +104,12 @@ func checkErrors(h History, tally Tally) (found []Violation) {
 		}
 	}
 	return found
+}
+
+// reportsItsEnd reports whether the context of the call has ended, and its error says so.
+func (c Call) reportsItsEnd() bool {
+	interrupted := strings.Contains(c.Error, context.Canceled.Error()) || strings.Contains(c.Error, context.DeadlineExceeded.Error())
+	return c.Ended > 0 && interrupted
 }
 
 // position identifies a session in a queue.

@@ -16,6 +16,7 @@ import (
 //   - One that wrote nothing has read what the store contained at a single revision, which is not older than the one that the
 //     store was known to have when the transaction began. At ReadCommitted each read has a revision of its own.
 //   - The writes of one transaction have one revision, that of its answer.
+//   - At SerializableSnapshot, nobody has put a key that a transaction puts since it has read.
 func checkStore(h History, tally Tally) (found []Violation) {
 	s := storeOf(h)
 	for _, t := range all(h, func(r Record) *Txn { return r.Txn }) {
@@ -94,7 +95,21 @@ func (s store) judge(t Txn) string {
 	if text != "" && deletesOnly(t) && s.judgeAt(t, rev) == "" {
 		return "" // it deleted what did not exist, and has no revision of its own
 	}
-	return text
+	return cmp.Or(text, s.judgeBlindWrites(t, rev))
+}
+
+// judgeBlindWrites returns which key a transaction at SerializableSnapshot has overwritten at the revision rev, although
+// somebody had put it after the snapshot, or "".
+func (s store) judgeBlindWrites(t Txn, rev int64) string {
+	if t.Level != SerializableSnapshot || t.Snapshot == 0 {
+		return ""
+	}
+	for _, key := range slices.Sorted(maps.Keys(t.Writes)) {
+		if v, _ := s.at(key, rev-1); t.Writes[key] != "" && modified(v) > t.Snapshot {
+			return fmt.Sprintf("%s was put at revision %d, after its snapshot and before its commit", key, v.rev)
+		}
+	}
+	return ""
 }
 
 // judgeAt returns which read does not match the store at a revision, or "".

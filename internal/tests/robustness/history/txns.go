@@ -69,6 +69,9 @@ func valuesOf(h History) map[keyRev]string {
 	return values
 }
 
+// SerializableSnapshot is the level at which keys that are only written conflict too.
+const SerializableSnapshot = "SerializableSnapshot"
+
 // ReadCommitted is the level at which transactions have no snapshot.
 const ReadCommitted = "ReadCommitted"
 

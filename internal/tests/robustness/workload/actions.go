@@ -31,6 +31,9 @@ var Actions = []Action{
 	{Name: "compact", compacts: true, Do: (*Run).compact},
 }
 
+// EvictHolder deletes the first key of any queue, whereas the other actions prefer the oldest key of all.
+var EvictHolder = Action{Name: "evict a holder", Do: (*Run).evictHolder}
+
 // Act lets the operator act until ctx ends, with pauses of up to the given length.
 func (r *Run) Act(ctx context.Context, longestPause time.Duration) {
 	rnd := r.Rand("operator")
@@ -66,6 +69,17 @@ func (r *Run) deleteKey(_ context.Context, rnd *rand.Rand) string {
 		r.take(k)
 	}
 	return k.key
+}
+
+func (r *Run) evictHolder(_ context.Context, rnd *rand.Rand) string {
+	name := pick(rnd, r.names())
+	for _, k := range r.audit.queued() {
+		if k.Name == name {
+			r.take(k)
+			return k.key
+		}
+	}
+	return ""
 }
 
 // take deletes a key and reports whether it existed. It records a [history.Loss], because the owner notices that later. It

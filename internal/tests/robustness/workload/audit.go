@@ -100,6 +100,19 @@ func (a *auditor) tokenOf(key string) int64 {
 	return 0
 }
 
+// occupied reports whether a queue had a key at some time of a span.
+func (a *auditor) occupied(name string, during Span) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	existed := func(life *history.Life) bool { return during.overlaps(lifetime(*life)) }
+	for ticket, lives := range a.all {
+		if ticket.Name == name && slices.ContainsFunc(lives, existed) {
+			return true
+		}
+	}
+	return false
+}
+
 // delayOf returns how long the request was under way that created the key of a token.
 func (a *auditor) delayOf(token int64) time.Duration {
 	a.mu.Lock()

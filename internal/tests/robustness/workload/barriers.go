@@ -32,29 +32,48 @@ func (w *worker) holdBarrier(ctx context.Context) {
 	if w.rnd.IntN(2) == 0 {
 		c.op, hold = "Barrier.HoldWith", func(ctx context.Context) error { return b.HoldWith(ctx, bare(w.session)) }
 	}
+	began := w.Now()
 	err := w.call(ctx, c, hold)
+	if err == nil {
+		w.checkClosed(c, Span{began, w.Now()})
+	}
 	w.checkLossError(call{op: c.op, name: name, lease: w.session.lease}, history.Call{Return: w.Now()}, err)
 	_ = w.call(ctx, call{op: "keep", name: name}, func(ctx context.Context) error {
 		Pause(ctx, w.holdTime())
 		return nil
 	})
-	for c.op = "Barrier.Release"; w.call(ctx, c, b.Release) != nil && Pause(ctx, time.Second); {
+	for c.op = "Barrier.Release"; w.callUntilOpen(ctx, c, b.Release) != nil && Pause(ctx, time.Second); {
 		c.limit = w.patience()
 	}
 }
 
-// awaitBarrier waits at a barrier, which has to be open at some revision meanwhile.
+// checkClosed checks that a barrier was closed at some time of a call that has held it.
+func (w *worker) checkClosed(c call, during Span) {
+	if !w.Plan.exact() {
+		w.Excused("barrier")
+		return
+	}
+	w.expect("barrier", w.audit.occupied(c.name, during), "%s of %q has succeeded, and the barrier was never closed", c.op, c.name)
+}
+
+// awaitBarrier waits at a barrier.
 func (w *worker) awaitBarrier(ctx context.Context) {
 	b, name := w.anyBarrier()
-	from := w.audit.seen()
 	c := call{op: "Barrier.Wait", name: name, limit: w.patience()}
 	if closed(w.calm) { // after the faults, no barrier stays closed for longer
 		c.due = 3*w.Plan.LongestTTL() + watchPatience
 	}
-	err := w.call(ctx, c, b.Wait)
+	_ = w.callUntilOpen(ctx, c, b.Wait)
+}
+
+// callUntilOpen makes a call that may succeed only if its barrier is open at some revision meanwhile.
+func (w *worker) callUntilOpen(ctx context.Context, c call, f func(context.Context) error) error {
+	from := w.audit.seen()
+	err := w.call(ctx, c, f)
 	if to, ok := w.Revision(); ok && err == nil {
-		w.rec.Add(history.Record{Sighting: &history.Sighting{Who: w.who, Name: name, From: from, To: to, At: w.Now()}})
+		w.rec.Add(history.Record{Sighting: &history.Sighting{Who: w.who, Name: c.name, From: from, To: to, At: w.Now()}})
 	}
+	return err
 }
 
 // openBarriers releases all barriers, because a Hold without an answer may have closed one.

@@ -96,9 +96,11 @@ func (w *worker) campaign(ctx context.Context) {
 
 func (w *worker) resign(ctx context.Context, name string, e library.Election) {
 	o := ownership{
-		Hold: history.Hold{Name: name, Token: e.Rev(), Lease: int64(w.session.lease)}, guards: guardsOf(e), handle: e,
+		Hold:   history.Hold{Name: name, Token: e.Rev(), Lease: int64(w.session.lease)},
+		guards: guardsOf(e), handle: e, session: w.session,
 	}
 	err := w.release(ctx, call{op: "Resign", name: name, lease: w.session.lease}, e.Resign)
+	w.checkRelease("Resign", o, err)
 	w.writeAfterRelease(ctx, o)
 	if err != nil && w.rnd.IntN(2) == 0 {
 		w.closeSession()

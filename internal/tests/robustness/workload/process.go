@@ -164,6 +164,9 @@ func (w *worker) borrow(ctx context.Context) *session {
 // lent implements [library.Session] with the session of a Locks.
 type lent struct{ *concurrency.Session }
 
+// Bare implements [library.Bare].
+func (s lent) Bare() *concurrency.Session { return s.Session }
+
 func (s lent) NewMutex(prefix string) library.Mutex { return concurrency.NewMutex(s.Session, prefix) }
 
 func (s lent) NewLocker(prefix string) sync.Locker { return concurrency.NewLocker(s.Session, prefix) }

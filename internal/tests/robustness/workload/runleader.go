@@ -90,6 +90,9 @@ func (c *candidacy) run(ctx context.Context) error {
 		defer stop()
 		opts = append(opts, concurrency.WithLeaders(report))
 	}
+	if c.rnd.IntN(3) == 0 {
+		opts = append(opts, concurrency.WithTrace(c.newTrace()))
+	}
 	return concurrency.RunLeader(ctx, c.client, runElection, c.value, c.serve, opts...)
 }
 

@@ -134,6 +134,7 @@ func (w *worker) holdTurn(
 	owned := w.hold(ctx, o)
 	err := w.callTurn(ctx, s, name, t, t.unlock, t.release)
 	w.checkReleased(t.unlock, name, owned)
+	w.checkRelease(t.unlock, o, err)
 	w.writeAfterRelease(ctx, o)
 	return err
 }

@@ -12,12 +12,13 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/tests/library"
 	"example.com/etcd/concurrency/internal/tests/robustness/history"
 )
 
 // levels are in the order of both packages' constants.
-var levels = []string{"SerializableSnapshot", "Serializable", "RepeatableReads", history.ReadCommitted}
+var levels = []string{history.SerializableSnapshot, "Serializable", "RepeatableReads", history.ReadCommitted}
 
 const (
 	// snapshots is how many of them promise one snapshot to every attempt.
@@ -122,7 +123,7 @@ func (w *worker) transactAs(ctx context.Context, c call, level int, f func(a *at
 	record := func(a *attempt, writes map[string]string, unknown bool, rev int64) {
 		w.rec.Add(history.Record{Txn: &history.Txn{
 			Who: w.who, Level: levels[level], Call: begun, Return: w.Now(),
-			Reads: a.reads, Revs: a.revs, Writes: writes, Unknown: unknown, Rev: rev,
+			Reads: a.reads, Revs: a.revs, Writes: writes, Unknown: unknown, Rev: rev, Snapshot: a.snapshot,
 		}})
 	}
 	var last *attempt
@@ -132,16 +133,25 @@ func (w *worker) transactAs(ctx context.Context, c call, level int, f func(a *at
 		}
 	}
 	guards, owner := w.guards()
+	var failure error // of the function, after its writes
+	if w.oneIn(16) {
+		failure = errWork
+	}
 	var resp *clientv3.TxnResponse
 	err := w.call(ctx, c, func(ctx context.Context) (err error) {
 		resp, err = w.lib.Transact(w.client, func(s library.STM) error {
 			abandon()
 			last = w.newAttempt(s)
 			f(last)
-			return nil
+			if w.Plan.knowsKeys() && len(last.reads) > 0 {
+				last.snapshot = w.audit.seen()
+			}
+			return failure
 		}, library.TxnOptions{Ctx: ctx, Level: level, Prefetch: prefetch, Guards: guards})
 		return err
 	})
+	w.checkRejection(c, owner, failure, err)
+
 	switch {
 	case last == nil: // no attempt was made
 	case err == nil:
@@ -158,6 +168,18 @@ func (w *worker) transactAs(ctx context.Context, c call, level int, f func(a *at
 		w.deny(last.writes, err)
 		w.checkStarved(c, levels[level], Span{begun, w.Now()}, err)
 		abandon()
+	}
+}
+
+// checkRejection checks that a transaction fails if its function has, and that it blames its guard only if the key of the
+// owner is gone.
+func (w *worker) checkRejection(c call, owner history.Life, failure, err error) {
+	if failure != nil {
+		w.expect("denied", err != nil, "%s has succeeded although its function had failed", c.op)
+	}
+	if errors.Is(err, concurrency.ErrGuardFailed) && w.Plan.knowsKeys() {
+		_, gone := w.audit.goneAt(ownership{Hold: history.Hold{Name: owner.Name, Token: owner.Token, Lease: owner.Lease}})
+		w.expect("guard", gone || owner.Token == neverCreated, "%s returned %q, and none of its guards is false", c.op, err)
 	}
 }
 
@@ -248,6 +270,7 @@ type attempt struct {
 	library.STM
 	reads, writes map[string]string
 	revs          map[string]int64
+	snapshot      int64 // see history.Txn
 	steps         *atomic.Int64
 	violate       func(property, format string, args ...any)
 }
