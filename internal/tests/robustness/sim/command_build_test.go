@@ -66,6 +66,9 @@ func TestCommand_WithoutTheOverlay(t *testing.T) {
 	assert.Contains(t, out, "in 1 runs")
 	assert.Regexp(t, `^Seeds won't replay.*\n$`, errs)
 
+	_, errs = simulate(t, exitUnable, "-world cluster")
+	assert.Contains(t, errs, "needs the overlay")
+
 	_, errs = simulate(t, exitUnable, "-replay 1")
 	assert.Contains(t, errs, "only with the overlay")
 }
