@@ -409,7 +409,7 @@ func TestChecks(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			h := decode(t, c.history)
 			var found []string
-			for _, v := range history.Check(history.Resolve(h), 2*time.Second, history.Tally{}) {
+			for _, v := range history.Check(history.Resolve(h), history.Clock{Real: true, Allowance: 2 * time.Second}, history.Tally{}) {
 				assert.NotEmpty(t, v.Text)
 				found = append(found, v.Property+" "+v.Package)
 			}

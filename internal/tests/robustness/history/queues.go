@@ -27,19 +27,24 @@ func (v Violation) String() string {
 	return fmt.Sprintf("%s, by %s, at %v: %s", v.Property, v.Package, v.At.Round(time.Microsecond), v.Text)
 }
 
+// Clock says how exact the times of a history are. The zero value allows for nothing.
+type Clock struct {
+	Real      bool          // timers and the auditor may be late
+	Allowance time.Duration // how much later than promised a call may return
+}
+
 // Check returns the violations of all properties, in the order of time. The history must come from [Resolve].
-// Slack is how much later than promised something may happen on a busy machine; 0 means that time is exact.
 // The cases are added to the tally.
-func Check(h History, slack time.Duration, tally Tally) []Violation {
+func Check(h History, clock Clock, tally Tally) []Violation {
 	checks := []func(History, Tally) []Violation{
 		checkOverlaps, checkCrowds, checkTokens, checkRounds, checkVisits, checkClaims, checkOverstays, checkOrder,
 		checkWrites, checkSightings, checkStreams, checkErrors, checkCommits, checkStore, checkBatches,
 		checkAnnouncements, checkReportedValues,
 	}
-	if slack > 0 {
+	if clock.Real {
 		checks = append(checks, checkLateness, checkStrays)
 	}
-	found := checkCalls(h, overdue+slack, tally)
+	found := checkCalls(h, overdue+clock.Allowance, tally)
 	for _, check := range checks {
 		found = append(found, check(h, tally)...)
 	}

@@ -11,9 +11,9 @@ import (
 //
 // A holder whose key is not in the backup notices that too late, like one whose key somebody deletes.
 // So its hold ends with the restore.
-func CheckRestored(h History, tally Tally) []Violation {
+func CheckRestored(h History, clock Clock, tally Tally) []Violation {
 	excuseRevisions(h, tally)
-	found := slices.Concat(checkCalls(h, overdue, tally), checkErrors(h, tally))
+	found := slices.Concat(checkCalls(h, overdue+clock.Allowance, tally), checkErrors(h, tally))
 	queues, capped := h.Queues(), slices.Clone(h)
 	for i, r := range h {
 		if r.Hold == nil {

@@ -32,7 +32,7 @@ func TestCheckRestored(t *testing.T) {
 {"hold":{"client":1,"name":"a","token":5,"lease":1,"start":21,"end":30}}`},
 	} {
 		var found []string
-		for _, v := range history.CheckRestored(decode(t, c.history), history.Tally{}) {
+		for _, v := range history.CheckRestored(decode(t, c.history), history.Clock{}, history.Tally{}) {
 			found = append(found, v.Property)
 		}
 		assert.Equal(t, fields(c.found), found, c.name)

@@ -54,7 +54,7 @@ var storeCases = []struct{ name, history, found string }{
 func TestCheckStore(t *testing.T) {
 	for _, c := range storeCases {
 		t.Run(c.name, func(t *testing.T) {
-			found := history.Check(history.Resolve(decode(t, changes+c.history)), 0, history.Tally{})
+			found := history.Check(history.Resolve(decode(t, changes+c.history)), history.Clock{}, history.Tally{})
 			if c.found == "" {
 				assert.Empty(t, found)
 			} else if assert.Len(t, found, 1) {

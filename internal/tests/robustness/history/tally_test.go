@@ -13,7 +13,7 @@ func TestTally(t *testing.T) {
 	history.Check(decode(t, `
 {"hold":{"name":"a","token":5,"start":10,"end":21}}
 {"loss":{"name":"a","token":5,"at":18}}
-{"hold":{"name":"a","token":7,"start":20,"end":30}}`), 0, tally)
+{"hold":{"name":"a","token":7,"start":20,"end":30}}`), history.Clock{}, tally)
 
 	assert.Equal(t, history.Cases{Judged: 1, Excused: 1}, tally["overlap"], "one holder was evicted")
 	assert.Equal(t, history.Cases{Judged: 2}, tally["claim"])

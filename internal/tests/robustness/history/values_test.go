@@ -19,6 +19,6 @@ func TestValues(t *testing.T) {
 		`{"sighting":{"package":"here","name":"a","token":5,"value":"new","from":8,"to":8}}`: 0,
 		`{"sighting":{"package":"here","name":"a","token":5,"value":"old","from":8,"to":8}}`: 1,
 	} {
-		assert.Len(t, history.Check(decode(t, leader+record), 0, history.Tally{}), violations, record)
+		assert.Len(t, history.Check(decode(t, leader+record), history.Clock{}, history.Tally{}), violations, record)
 	}
 }

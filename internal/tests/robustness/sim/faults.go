@@ -108,8 +108,10 @@ func (c client) disturb(ctx context.Context) {
 			c.injectFaults(ctx, rnd)
 		}
 	}
-	c.setTrip(virtual.RoundTrip{})
+
+	// A response takes some time even without jitter, because the checks rely on the auditor seeing each change first.
 	c.net.Calm()
+	c.setTrip(virtual.RoundTrip{Min: time.Microsecond, Max: time.Microsecond})
 }
 
 func (c client) setTrip(r virtual.RoundTrip) {
