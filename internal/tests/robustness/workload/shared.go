@@ -8,7 +8,6 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/tests/library"
-	"example.com/etcd/concurrency/internal/tests/robustness/history"
 )
 
 // An RWMutex, a Semaphore, a MultiMutex and a Mutex of the same name use the same queue.
@@ -143,16 +142,7 @@ func (w *worker) holdTurn(
 func (w *worker) callTurn(
 	ctx context.Context, s *session, name string, t turn, op string, f func(context.Context) error,
 ) error {
-	began := w.Now()
-	err := w.call(ctx, call{op: op, name: name, lease: s.lease, kind: t.kind, also: t.also, limit: w.patience()}, f)
-	for _, other := range t.also {
-		r := history.Call{Who: w.who, Op: history.Beside, Name: other, Lease: int64(s.lease), Call: began, Return: w.Now()}
-		if err != nil {
-			r.Error = err.Error()
-		}
-		w.rec.Add(history.Record{Call: &r})
-	}
-	return err
+	return w.call(ctx, call{op: op, name: name, lease: s.lease, kind: t.kind, also: t.also, limit: w.patience()}, f)
 }
 
 // owningTurn returns an ownership by the handle.

@@ -122,8 +122,18 @@ func (w *worker) call(ctx context.Context, c call, f func(context.Context) error
 		record.Error, record.Given = err.Error(), injected(err)
 	}
 	w.rec.Add(history.Record{Call: &record})
+	w.recordBeside(record, c.also)
 	w.checkCall(c, record, lost(), err)
 	return err
+}
+
+// recordBeside records that a call has used further queues. The records have the same times, by which checks match them.
+func (w *worker) recordBeside(c history.Call, names []string) {
+	for _, name := range names {
+		w.rec.Add(history.Record{Call: &history.Call{
+			Who: c.Who, Op: history.Beside, Name: name, Lease: c.Lease, Call: c.Call, Return: c.Return, Error: c.Error,
+		}})
+	}
 }
 
 // endOf observes a context. The returned function returns when the context ended, or 0 if it lives.
