@@ -53,7 +53,10 @@ func (c *Checked) Cancel(cause error) {
 // end is called after the work has returned. It cancels the context with the cause finished, and
 // returns the cause for which c had ended by then, or nil.
 func (c *Checked) ForWork(ctx context.Context) (work *Checked, end func(finished error) (loss error)) {
-	work = WithCheck(ctx, func() {
+	// Canceling a context calls methods of its parent. Those of the program's context may block, and the work may be
+	// canceled under a mutex, so its parent is one of ours.
+	parent, detach := context.WithCancel(ctx)
+	work = WithCheck(parent, func() {
 		if loss := context.Cause(c); loss != nil {
 			work.Cancel(loss)
 		}
@@ -66,6 +69,7 @@ func (c *Checked) ForWork(ctx context.Context) (work *Checked, end func(finished
 		stop()
 		loss := context.Cause(c)
 		work.Cancel(cmp.Or(loss, finished))
+		detach()
 		return loss
 	}
 }
