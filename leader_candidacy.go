@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"sync"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -223,32 +222,6 @@ func (c *candidacy) revokePrevious(ctx context.Context, s *Session) {
 	// After another outage, the next session tries again. After any other error, the lease expires.
 	if err == nil || s.Ctx().Err() == nil {
 		c.previous = nil
-	}
-}
-
-// reportLeaders calls f with the leaders until stop is called. stop waits for the last call of f.
-func (c *candidacy) reportLeaders(ctx context.Context, f func(Leader)) (stop func()) {
-	// Only watches with the same failover timeout share a stream, and each stream costs audits and a login.
-	observer := observerOf(ctx, c.client, c.prefix)
-	observer.FailoverTimeout = c.options.lease.FailoverTimeout()
-
-	ctx, cancel := context.WithCancel(ctx)
-	var reporting sync.WaitGroup
-	reporting.Go(func() {
-		for ctx.Err() == nil {
-			for leader, err := range leaders(ctx, observer) {
-				if err == nil {
-					f(leader)
-				}
-			}
-
-			// A read was refused, which the candidate may outlast. It is repeated about as rarely as an audit.
-			retry.Sleep(ctx, retry.Jitter(observer.FailoverTimeout/2))
-		}
-	})
-	return func() {
-		cancel()
-		reporting.Wait()
 	}
 }
 

@@ -2,13 +2,17 @@ package api_test
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
@@ -116,6 +120,34 @@ func TestRunLeader_ReportsLeadersAgainAfterARefusal(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		assert.Equal(t, "second", status.Leader().Value)
 		assert.NoError(t, status.Health())
+	})
+}
+
+func TestRunLeader_RefusedObserverReadsSeldom(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		var refused atomic.Int64
+		c, _ := b.Client("candidate", grpc.WithChainUnaryInterceptor(func(
+			ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption,
+		) error {
+			txn, _ := req.(*pb.TxnRequest)
+			readsCandidates := func(op *pb.RequestOp) bool {
+				read := op.GetRequestRange()
+				return read.GetSortOrder() == pb.RangeRequest_ASCEND && read.GetLimit() > 1
+			}
+			if slices.ContainsFunc(txn.GetSuccess(), readsCandidates) {
+				refused.Add(1)
+				return rpctypes.ErrGRPCPermissionDenied
+			}
+			return next(ctx, method, req, resp, cc, opts...)
+		}))
+		_, stop := runWithStatus(t, c, "candidate")
+		defer stop()
+
+		time.Sleep(2 * time.Minute)
+		refused.Store(0)
+		time.Sleep(2 * time.Minute)
+		assert.InDelta(t, 3, refused.Load(), 1, "one or two reads a minute")
 	})
 }
 

@@ -1,0 +1,48 @@
+package concurrency
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"example.com/etcd/concurrency/internal/observe"
+	"example.com/etcd/concurrency/internal/retry"
+)
+
+// The pause after a refused read of the leader doubles within these bounds.
+const (
+	minRefusalPause = time.Second
+	maxRefusalPause = time.Minute
+)
+
+// reportLeaders calls f with the leaders until stop is called. stop waits for the last call of f.
+func (c *candidacy) reportLeaders(ctx context.Context, f func(Leader)) (stop func()) {
+	// Only watches with the same failover timeout share a stream, and each stream costs audits and a login.
+	observer := observerOf(ctx, c.client, c.prefix)
+	observer.FailoverTimeout = c.options.lease.FailoverTimeout()
+
+	ctx, cancel := context.WithCancel(ctx)
+	var reporting sync.WaitGroup
+	reporting.Go(func() { followLeaders(ctx, observer, f) })
+	return func() {
+		cancel()
+		reporting.Wait()
+	}
+}
+
+// followLeaders calls f with the leaders until ctx ends. A refused read ends an observer, but a candidate may
+// outlast the refusal, so it starts another.
+func followLeaders(ctx context.Context, observer observe.Config, f func(Leader)) {
+	pause := minRefusalPause
+	for ctx.Err() == nil {
+		for leader, err := range leaders(ctx, observer) {
+			if err == nil {
+				f(leader)
+				pause = minRefusalPause
+			}
+		}
+
+		retry.Sleep(ctx, retry.Jitter(pause))
+		pause = min(2*pause, maxRefusalPause)
+	}
+}
