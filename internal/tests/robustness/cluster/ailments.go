@@ -32,8 +32,8 @@ func (c *Cluster) isolate(m int) error { return c.etcd.Isolate(m) }
 func (c *Cluster) mute(m int) error    { return c.etcd.Mute(m) }
 func (c *Cluster) rejoin(m int) error  { return c.etcd.Rejoin(m) }
 
-// freeze holds all that a member sends and receives, and leaves its connections open. That is what others see of a process
-// that is stopped. But its clock goes on, so a leader steps down, and revokes no leases when it wakes up.
+// freeze holds all that passes the proxies of a member, and leaves the connections open. That is what peers and clients see
+// of a process that is stopped. But its clock goes on, so a leader steps down, and revokes no leases when it wakes up.
 func (c *Cluster) freeze(m int) error {
 	each(slices.Concat(c.fromClients(m), c.withPeers(m)), (*fault.Proxy).Stall)
 	return nil

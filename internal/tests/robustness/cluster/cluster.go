@@ -1,8 +1,9 @@
 // Package cluster plays a workload on three members of etcd, and causes their faults. The command chaos uses it in real
 // time, and the simulation in virtual time.
 //
-// The members run in this process, with Raft, TLS between them, and gRPC. Each connection passes a proxy, which can break,
-// hold or delay it. Some clients also pass a gateway, which speaks HTTP/2:
+// The members run in this process, with Raft, TLS between them, and gRPC. Only the operator and the guest reach them
+// directly. Every other connection passes a proxy, which can break, hold or delay it, and some also pass a gateway, which
+// speaks HTTP/2:
 //
 //	client ── proxy ── (gateway) ── member ── proxy ── member
 //
@@ -195,8 +196,13 @@ func (c *Cluster) Revision() (int64, bool) {
 	return resp.Header.Revision, true
 }
 
-// LeaseTTL implements [workload.Host]. No member can be sure that it still leads, so none can tell.
-func (c *Cluster) LeaseTTL(clientv3.LeaseID) (time.Duration, bool) { return 0, false }
+// LeaseTTL implements [workload.Host]. It can tell only between episodes, when it is certain which member leads.
+func (c *Cluster) LeaseTTL(id clientv3.LeaseID) (left time.Duration, ok bool) {
+	if !c.virtual() || c.troubledSince.Load() != nil {
+		return 0, false
+	}
+	return etcdtest.LeaseTTL(c.etcd.Running(c.leader()), id)
+}
 
 // Delay implements [workload.Host]. A request may have been held since the episode began.
 func (c *Cluster) Delay() time.Duration {

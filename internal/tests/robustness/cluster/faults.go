@@ -176,12 +176,15 @@ func connectionsTo(which func(*rand.Rand) bool, do func(*fault.Proxy)) injectFun
 				}
 			}
 		}
+		if proxies == nil {
+			return "", nil
+		}
 		i.affect(ctx, proxies, do)
 		return fmt.Sprint("clients ", nodes), nil
 	}
 }
 
-// affect does something to the proxies, and heals them after a while.
+// affect does something to the proxies, and heals them after a while. In a storm, that may cut another fault short.
 func (i injector) affect(ctx context.Context, proxies []*fault.Proxy, do func(*fault.Proxy)) {
 	each(proxies, do)
 	i.last(ctx)

@@ -17,7 +17,7 @@ type gateway struct {
 	proxy   *httputil.ReverseProxy
 
 	status      atomic.Int64 // of all responses, or 0 to forward requests
-	goAwayEvery atomic.Int64 // so many requests, one is followed by a GOAWAY on its connection; 0: none is
+	goAwayEvery atomic.Int64 // the number of requests from one GOAWAY to the next, or 0 to send none
 	requests    atomic.Int64
 }
 

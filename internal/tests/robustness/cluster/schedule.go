@@ -60,17 +60,26 @@ func (c *Cluster) Reconnect() {
 	}
 }
 
-// aftermath is how long calls may still fail when the cluster is whole again. It takes a member 7 s to give up a write that
-// it has forwarded to a former leader.
+// aftermath is how long calls may still fail when the cluster is whole again. At worst, a member takes 7 s to give up a
+// write that it has forwarded to a former leader.
 const aftermath = 8 * time.Second
 
 // Episodes alternates between calm and trouble until ctx ends, and tells the nodes which is when. An episode is a single
 // fault, a short storm, or a trial. It is for virtual time only.
 func (c *Cluster) Episodes(ctx context.Context) error {
+	return c.alternate(ctx, 30*time.Second, injector.anyEpisode)
+}
+
+// Trials is like [Cluster.Episodes], but has only trials, and hardly any calm.
+func (c *Cluster) Trials(ctx context.Context) error {
+	return c.alternate(ctx, time.Second, injector.anyTrial)
+}
+
+func (c *Cluster) alternate(ctx context.Context, longestCalm time.Duration, episode func(injector, context.Context)) error {
 	i := injector{c, c.Run.Rand("episodes")}
-	for workload.Pause(ctx, between(i.rnd, time.Second, 15*time.Second)) {
+	for workload.Pause(ctx, between(i.rnd, 0, longestCalm)) {
 		end := c.beginTrouble()
-		i.episode(ctx)
+		episode(i, ctx)
 		err := c.awaitWhole()
 		time.Sleep(aftermath)
 		end()
@@ -81,17 +90,23 @@ func (c *Cluster) Episodes(ctx context.Context) error {
 	return nil
 }
 
-func (i injector) episode(ctx context.Context) {
+func (i injector) anyEpisode(ctx context.Context) {
 	switch n := i.rnd.IntN(8); {
 	case n < 2:
 		i.cause(ctx, pick(i.rnd, pick(i.rnd, i.groups()).faults))
-	case n < 5, i.Plan.Subject != library.Here.Name: // the trials are of this package
+	case n < 5 && i.Plan.Subject == library.Here.Name:
+		i.anyTrial(ctx)
+	default:
 		ctx, cancel := context.WithTimeout(ctx, between(i.rnd, 5*time.Second, 30*time.Second))
 		defer cancel()
 		i.storm(ctx)
-	case n == 5 && i.Auth.enabled():
+	}
+}
+
+func (i injector) anyTrial(ctx context.Context) {
+	if n := i.rnd.IntN(3); n == 0 && i.Auth.enabled() {
 		i.cause(ctx, injection{"trial of logins", injector.tryLogins})
-	default:
+	} else {
 		i.cause(ctx, injection{"trial of failover", injector.tryFailover})
 	}
 }

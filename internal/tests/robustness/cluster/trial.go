@@ -36,7 +36,6 @@ func (t *trial) connect(route Route, user string, opts ...grpc.DialOption) (*cli
 		return nil, err
 	}
 
-	t.Plan.UseNamespace(client)
 	t.atEnd(func() { client.Close() })
 	return client, nil
 }

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
@@ -89,6 +90,8 @@ func (t *failoverTrial) open(route Route) (*concurrency.Session, error) {
 	if err != nil {
 		return nil, err
 	}
+	t.Plan.Apply(client)
+
 	s, err := concurrency.NewSession(client, concurrency.WithTTL(int(trialTTL/time.Second)), concurrency.WithSafetyMargin(trialMargin))
 	if err != nil {
 		return nil, err
@@ -125,8 +128,13 @@ func (t *failoverTrial) countLeaderless(ctx context.Context, good []int) {
 	}
 }
 
-// errExcused is the result of a call that has met a limit in maintainers/limits.md.
+// errExcused is the result of a call that has met a documented limit.
 var errExcused = errors.New("excused")
+
+// loginMetElection reports whether a read or a watch of the program has failed with its login, which etcd's client doesn't retry.
+func (t *failoverTrial) loginMetElection(err error) bool {
+	return t.Auth.enabled() && errors.Is(err, rpctypes.ErrLeaderChanged)
+}
 
 // within requires that a call succeeds within the limit, not counting an election among the members.
 func (t *failoverTrial) within(limit time.Duration, what string, call func(context.Context) error) {
@@ -162,7 +170,8 @@ func (t *failoverTrial) read() {
 		_, err := t.busy.Client().Get(ctx, t.prefix)
 
 		// No member is better than another during an election, so a gateway can use up the retries of etcd's client.
-		if rawclient.HTTPStatus(err) != 0 && t.leaderless.Load() > before {
+		retriesUsedUp := rawclient.HTTPStatus(err) != 0 && t.leaderless.Load() > before
+		if retriesUsedUp || t.loginMetElection(err) {
 			return errExcused
 		}
 		return err
@@ -204,7 +213,12 @@ func (t *failoverTrial) handOver(after time.Duration) {
 	time.Sleep(after)
 	t.expect(held.Err() == nil, "a lock was lost: %v", context.Cause(held))
 	t.within(callMoves, "Unlock", holder.Unlock)
-	t.within(waitMoves, "the wait for a lock that had been released", func(ctx context.Context) error {
+
+	limit := waitMoves
+	if t.Plan.WrappedWatcher { // then the wait counts as a watch of the program
+		limit += watchMoves
+	}
+	t.within(limit, "the wait for a lock that had been released", func(ctx context.Context) error {
 		context.AfterFunc(ctx, cancel)
 		return <-acquired
 	})
@@ -223,8 +237,13 @@ func (t *failoverTrial) watch(after time.Duration) {
 	t.within(watchMoves, "a watch of the program", func(ctx context.Context) error {
 		context.AfterFunc(ctx, cancel)
 		resp := <-events
-		if len(resp.Events) > 0 || resp.CompactRevision > 0 { // the latter is the documented price of a move
+		switch {
+		case len(resp.Events) > 0:
 			return nil
+		case resp.CompactRevision > 0: // the price of a move
+			return errExcused
+		case t.loginMetElection(resp.Err()):
+			return errExcused
 		}
 		return fmt.Errorf("no event: %v", resp.Err())
 	})

@@ -37,12 +37,14 @@ func (i injector) tryLogins(context.Context) (string, error) {
 }
 
 func (t *loginTrial) steps() error {
-	route := Route{Failover: some(t.rnd)}
+	route := Route{Failover: some(t.rnd), Gateway: some(t.rnd)}
 	t.setting = fmt.Sprintf("the client has %+v", route)
 	client, err := t.connect(route, tried, grpc.WithChainUnaryInterceptor(t.countLogins))
 	if err != nil {
 		return err
 	}
+	t.Plan.UseNamespace(client) // but no wrappers, with which etcd's client logs in by itself
+
 	// The trial is over before the first renewal, whose stream would need a login of its own.
 	if t.session, err = concurrency.NewSession(client); err != nil {
 		return err
@@ -85,7 +87,7 @@ func (t *loginTrial) shareLogin(what string, call callFunc) error {
 		return err
 	}
 
-	err := t.atOnce(call)
+	err := errors.Join(t.atOnce(call)...)
 	t.expect(err == nil, "%s failed with an invalid token: %v", what, err)
 	t.expect(t.logins.Load() == 1, "%d %s with an invalid token caused %d logins", callers, what, t.logins.Load())
 	return nil
@@ -98,8 +100,9 @@ func (t *loginTrial) refusePassword() error {
 	}
 	const length = 3 * time.Second
 	for began := time.Now(); time.Since(began) < length; time.Sleep(refusalLasts / 10) {
-		err := t.atOnce(t.lock)
-		t.expect(errors.Is(err, rpctypes.ErrAuthFailed), "locks returned %v with a wrong password", err)
+		for _, err := range t.atOnce(t.lock) {
+			t.expect(errors.Is(err, rpctypes.ErrAuthFailed), "a lock returned %v with a wrong password", err)
+		}
 	}
 	most := int64(length/refusalLasts) + 1
 	t.expect(t.logins.Load() <= most, "a wrong password was tried %d times in %v", t.logins.Load(), length)
@@ -107,7 +110,7 @@ func (t *loginTrial) refusePassword() error {
 	if err := t.change(password); err != nil {
 		return err
 	}
-	err := t.atOnce(t.lock)
+	err := errors.Join(t.atOnce(t.lock)...)
 	t.expect(err == nil, "locks failed although the password was right again: %v", err)
 	return nil
 }
@@ -115,7 +118,7 @@ func (t *loginTrial) refusePassword() error {
 type callFunc func(ctx context.Context, key string) error
 
 // atOnce makes the calls of all callers, each with a key of its own.
-func (t *loginTrial) atOnce(call callFunc) error {
+func (t *loginTrial) atOnce(call callFunc) []error {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
 
@@ -125,7 +128,7 @@ func (t *loginTrial) atOnce(call callFunc) error {
 		calling.Go(func() { errs[n] = call(ctx, fmt.Sprint(t.prefix, n)) })
 	}
 	calling.Wait()
-	return errors.Join(errs...)
+	return errs
 }
 
 func (t *loginTrial) lock(ctx context.Context, name string) error {

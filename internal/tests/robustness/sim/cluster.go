@@ -108,7 +108,11 @@ func (w *clusterWorld) disturb() error {
 		w.guest, guestErr = w.NewGuest().Work(ctx)
 	})
 
-	err := w.Episodes(ctx)
+	schedule := w.Episodes
+	if w.plan.OnlyTrials {
+		schedule = w.Trials
+	}
+	err := schedule(ctx)
 	beside.Wait()
 	return errors.Join(err, guestErr)
 }

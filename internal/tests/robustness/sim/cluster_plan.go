@@ -24,8 +24,9 @@ func (p *Plan) assemble(rnd *rand.Rand, _ workFunc) {
 		p.TTLs[i] += 3
 	}
 
-	for range p.Clients {
-		p.Routes = append(p.Routes, cluster.Route{Failover: rnd.IntN(2) == 0, KeepAlive: rnd.IntN(2) == 0, Gateway: rnd.IntN(3) == 0})
+	for node := range p.Clients {
+		gateway := node == 0 || rnd.IntN(4) == 0 // so that the faults of gateways always meet somebody
+		p.Routes = append(p.Routes, cluster.Route{Failover: rnd.IntN(2) == 0, KeepAlive: rnd.IntN(2) == 0, Gateway: gateway})
 	}
 	if rnd.IntN(2) == 0 {
 		p.Auth = cluster.Auth{
@@ -34,4 +35,11 @@ func (p *Plan) assemble(rnd *rand.Rand, _ workFunc) {
 			TokenTTL: pick(rnd, []time.Duration{10 * time.Second, time.Minute, 5 * time.Minute}),
 		}
 	}
+}
+
+// putOnTrial makes a cluster in which one trial follows the other, and little else happens.
+func (p *Plan) putOnTrial(rnd *rand.Rand, work workFunc) {
+	p.assemble(rnd, work)
+	p.OnlyTrials = true
+	p.Clients, p.Routes, p.Background = 1, p.Routes[:1], nil
 }

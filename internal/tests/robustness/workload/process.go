@@ -41,7 +41,7 @@ func (w *worker) runProcess(ctx context.Context, number int) {
 		return
 	}
 	defer client.Close()
-	w.Plan.apply(client)
+	w.Plan.Apply(client)
 	signal, stopWork := context.WithCancel(ctx)
 	p := &worker{rnd: w.rand("process", number), index: 1000 + number, Node: &Node{
 		Run: w.Run, Conditions: w.Conditions, Name: w.Name, lib: w.lib, who: w.who, client: client,

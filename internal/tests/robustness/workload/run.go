@@ -114,7 +114,7 @@ func New(host Host, p Plan, since time.Time, libs ...library.Library) (*Run, err
 			r.Close()
 			return nil, err
 		}
-		p.apply(n.client)
+		p.Apply(n.client)
 		r.Nodes = append(r.Nodes, n)
 	}
 	return r, nil

@@ -27,8 +27,8 @@ type (
 	wrappedLease   struct{ clientv3.Lease }
 )
 
-// apply sets up the new client of a node.
-func (s Setup) apply(client *clientv3.Client) {
+// Apply sets up the new client of a node.
+func (s Setup) Apply(client *clientv3.Client) {
 	s.UseNamespace(client)
 	if s.WrappedKV {
 		client.KV = wrappedKV{client.KV}
@@ -52,7 +52,8 @@ func (s Setup) UseNamespace(client *clientv3.Client) {
 
 // The store and the network see keys with their namespace. The checks see them as programs do, without it.
 
-// localKey returns a key without the namespace. One that lies outside becomes empty, so that the checks miss it.
+// localKey returns a key without the namespace. One that lies outside becomes empty, so whoever holds by it seems to
+// hold without a key.
 func (s Setup) localKey(key []byte) []byte {
 	if local, inside := bytes.CutPrefix(key, []byte(s.Namespace)); inside {
 		return local
