@@ -64,7 +64,7 @@ func (n *Node) judgeNotice(property string, unnoticed Span, limit time.Duration)
 
 	calm := n.longestUndisturbed(unnoticed)
 	if calm <= bound {
-		n.judgedIf(property, calm == unnoticed.Length())
+		n.judgedIf(property, n.Plan.exact() && calm == unnoticed.Length())
 		return ""
 	}
 	n.Judged(property)
