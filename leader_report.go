@@ -9,11 +9,9 @@ import (
 	"example.com/etcd/concurrency/internal/retry"
 )
 
-// The pause after a refused read of the leader doubles within these bounds.
-const (
-	minRefusalPause = time.Second
-	maxRefusalPause = time.Minute
-)
+// firstRefusalPause follows a refused read of the leader. It doubles up to the failover timeout, so that a refusal
+// costs fewer reads than the audits of a watch, and its end is noticed within a TTL.
+const firstRefusalPause = time.Second
 
 // reportLeaders calls f with the leaders until stop is called. stop waits for the last call of f.
 func (c *candidacy) reportLeaders(ctx context.Context, f func(Leader)) (stop func()) {
@@ -33,16 +31,16 @@ func (c *candidacy) reportLeaders(ctx context.Context, f func(Leader)) (stop fun
 // followLeaders calls f with the leaders until ctx ends. A refused read ends an observer, but a candidate may
 // outlast the refusal, so it starts another.
 func followLeaders(ctx context.Context, observer observe.Config, f func(Leader)) {
-	pause := minRefusalPause
+	pause := firstRefusalPause
 	for ctx.Err() == nil {
 		for leader, err := range leaders(ctx, observer) {
 			if err == nil {
 				f(leader)
-				pause = minRefusalPause
+				pause = firstRefusalPause
 			}
 		}
 
 		retry.Sleep(ctx, retry.Jitter(pause))
-		pause = min(2*pause, maxRefusalPause)
+		pause = min(2*pause, observer.FailoverTimeout)
 	}
 }

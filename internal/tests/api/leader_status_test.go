@@ -144,10 +144,10 @@ func TestRunLeader_RefusedObserverReadsSeldom(t *testing.T) {
 		_, stop := runWithStatus(t, c, "candidate")
 		defer stop()
 
-		time.Sleep(2 * time.Minute)
+		time.Sleep(20 * time.Second)
 		refused.Store(0)
-		time.Sleep(2 * time.Minute)
-		assert.InDelta(t, 3, refused.Load(), 1, "one or two reads a minute")
+		time.Sleep(time.Minute)
+		assert.InDelta(t, 9, refused.Load(), 3, "one or two reads in each TTL")
 	})
 }
 
