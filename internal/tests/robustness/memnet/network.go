@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// Data needs between half of MaxLatency and MaxLatency to arrive.
+// MaxLatency is the longest that data needs to arrive. It needs at least half of that.
 const MaxLatency = time.Millisecond
 
 // firstPort is where the ports begin that the network chooses.

@@ -10,9 +10,12 @@ var (
 	// Active is true in a program that was built with the overlay.
 	Active bool
 
-	// BeforeLock and AfterUnlock are called when a goroutine of a bubble uses a [sync.Mutex]. They get the return
-	// address of that call, and may sleep.
-	BeforeLock, AfterUnlock func(caller uintptr)
+	// BeforeLock is called when a goroutine of a bubble is about to lock a [sync.Mutex]. It gets the return address of
+	// that call, and may sleep.
+	BeforeLock func(caller uintptr)
+
+	// AfterUnlock is like BeforeLock, for a mutex that was just unlocked.
+	AfterUnlock func(caller uintptr)
 
 	// Dial replaces all dialing of the package net.
 	Dial func(ctx context.Context, address string) (net.Conn, error)

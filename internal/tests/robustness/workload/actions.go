@@ -16,8 +16,8 @@ import (
 // Action is something that an operator does to a running system. It is undone when Do returns, even if ctx has ended.
 type Action struct {
 	Name     string
-	Disturbs bool // it affects calls that have nothing to do with it
-	Do       func(r *Run, ctx context.Context, rnd *rand.Rand) (on string)
+	Disturbs bool                                                          // it affects calls that have nothing to do with it
+	Do       func(r *Run, ctx context.Context, rnd *rand.Rand) (on string) `json:"-"`
 
 	compacts bool // revisions at which transactions may be reading
 }

@@ -26,7 +26,7 @@ func TestWorld(t *testing.T) {
 	case "panic":
 		panic("on purpose")
 	case "sleep":
-		time.Sleep(time.Hour)
+		<-time.After(time.Hour)
 	case "spin":
 		for {
 		}
