@@ -11,7 +11,7 @@
 // which the promises about time apply, and puts two more properties on trial:
 //
 //	failover  while one member was bad, a client with the failover options lost its session, or one of its calls
-//	          failed or was late
+//	          failed, was late, or was a write that it sent twice
 //	login     after its token had become invalid, a client logged in for more than one request, or a call failed; it
 //	          tried a refused password too often, or did not notice that the password works again
 package cluster

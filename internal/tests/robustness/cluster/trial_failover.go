@@ -8,11 +8,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/rawclient"
+	"example.com/etcd/concurrency/internal/retry"
 	"example.com/etcd/concurrency/internal/tests/robustness/workload"
 )
 
@@ -67,7 +70,7 @@ func (t *failoverTrial) steps() (err error) {
 	var work sync.WaitGroup
 	work.Go(func() { t.repeat(ctx, t.lock) })
 	work.Go(func() { t.repeat(ctx, t.read) })
-	work.Go(func() { t.writeOnce(ctx) })
+	work.Go(func() { t.repeat(ctx, t.write) })
 	work.Go(func() { t.handOver(onset + later) })
 	work.Go(func() { t.watch(onset + later) })
 
@@ -86,7 +89,7 @@ func (t *failoverTrial) steps() (err error) {
 
 // open returns a session of a new client.
 func (t *failoverTrial) open(route Route) (*concurrency.Session, error) {
-	client, err := t.connect(route, t.Auth.User)
+	client, err := t.connect(route, t.Auth.User, grpc.WithChainUnaryInterceptor(countWrites))
 	if err != nil {
 		return nil, err
 	}
@@ -178,27 +181,34 @@ func (t *failoverTrial) read() {
 	})
 }
 
-// writeOnce writes one key after another until ctx ends. A write may fail, but must not be applied twice, not even when
-// the bad member has recovered.
-func (t *failoverTrial) writeOnce(ctx context.Context) {
-	prefix, client := t.prefix+"written/", t.busy.Client()
-	t.repeat(ctx, func() {
-		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
-		defer cancel()
-		_, _ = client.Txn(ctx).Then(clientv3.OpPut(fmt.Sprint(prefix, t.Run.Now()), "")).Commit()
-	})
+// write sends a write of the program. It may fail, but must not be sent twice.
+func (t *failoverTrial) write() {
+	var sent atomic.Int64
+	ctx, cancel := context.WithTimeout(context.WithValue(context.Background(), sentKey{}, &sent), 2*time.Second)
+	defer cancel()
 
-	t.atEnd(func() {
-		time.Sleep(time.Second)
-		t.within(trialTTL, "the search for writes that were applied twice", func(ctx context.Context) error {
-			once := clientv3.Compare(clientv3.Version(prefix), "=", 1).WithPrefix()
-			resp, err := client.Txn(ctx).If(once).Commit()
-			if err == nil && !resp.Succeeded {
-				return errors.New("one was found")
-			}
-			return err
-		})
-	})
+	key := t.prefix + "written"
+	op := pick(t.rnd, []clientv3.Op{clientv3.OpPut(key, ""), clientv3.OpDelete(key)})
+	_, _ = t.busy.Client().Txn(ctx).Then(op).Commit()
+	t.expect(sent.Load() <= 1, "a write of the program was sent %d times", sent.Load())
+}
+
+// sentKey finds the counter of a write in its context.
+type sentKey struct{}
+
+// countWrites is a [grpc.UnaryClientInterceptor]. It leaves out a request that was refused for its token.
+func countWrites(
+	ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+) error {
+	err := invoke(ctx, method, req, reply, conn, opts...)
+	if _, isTxn := req.(*pb.TxnRequest); !isTxn || retry.TokenRejected(rpctypes.Error(err)) {
+		return err
+	}
+
+	if sent, ok := ctx.Value(sentKey{}).(*atomic.Int64); ok {
+		sent.Add(1)
+	}
+	return err
 }
 
 // handOver lets the busy client hold a lock for the given time, while the idle one waits for it.
