@@ -18,17 +18,10 @@ package cluster
 
 import (
 	"context"
-	"fmt"
-	"path/filepath"
-	"strings"
 	"sync/atomic"
 	"time"
 
-	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.etcd.io/etcd/server/v3/embed"
-	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
 	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
@@ -64,6 +57,7 @@ type Cluster struct {
 	Guest Process
 
 	etcd     *etcdtest.Cluster
+	started  atomic.Bool             // etcd is set
 	gateways []*gateway              // by member
 	all      []*connections          // of all clients but the operator and the guest
 	byNode   map[string]*connections // those of the nodes
@@ -89,6 +83,8 @@ func (c *Cluster) start() (err error) {
 	if err != nil {
 		return err
 	}
+	c.started.Store(true)
+
 	if err := c.enableAuth(); err != nil {
 		return err
 	}
@@ -102,35 +98,6 @@ func (c *Cluster) start() (err error) {
 	}
 	c.Run, err = workload.New(c, c.Plan, time.Now(), libs...)
 	return err
-}
-
-// configure is called before each start of a member.
-func (c *Cluster) configure(i int, cfg *embed.Config) {
-	logging := zap.NewProductionConfig()
-	logging.OutputPaths = []string{filepath.Join(c.Dir, fmt.Sprintf("member-%d.log", i))}
-	logging.ErrorOutputPaths, logging.Sampling = logging.OutputPaths, nil
-	if logger, err := logging.Build(zap.Hooks(slowPublishing)); err == nil {
-		cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(logger)
-	}
-
-	// A member that is cut off says hello dozens of times a second, and with TLS 1.3 it would make new keys each time.
-	cfg.TlsMaxVersion = string(tlsutil.TLSVersion12)
-
-	c.configureTokens(cfg)
-	if c.virtual() {
-		// Waiting costs nothing there, so elections take as long as in production.
-		defaults := embed.NewConfig()
-		cfg.TickMs, cfg.ElectionMs = defaults.TickMs, defaults.ElectionMs
-	}
-}
-
-// slowPublishing is a hook of a member's log. A member that starts on a long log repeats its first proposal without a pause
-// until the log is applied. In virtual time, nobody else would ever run.
-func slowPublishing(e zapcore.Entry) error {
-	if strings.HasPrefix(e.Message, "failed to publish local member") {
-		time.Sleep(time.Millisecond)
-	}
-	return nil
 }
 
 // Close closes the clients and stops the members.
