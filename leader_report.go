@@ -9,8 +9,8 @@ import (
 	"example.com/etcd/concurrency/internal/retry"
 )
 
-// firstRefusalPause follows a refused read of the leader. It doubles up to the failover timeout, so that a refusal
-// costs fewer reads than the audits of a watch, and its end is noticed within a TTL.
+// firstRefusalPause follows a refused read of the leader. It doubles up to the failover timeout, so that a long refusal
+// costs each observer one or two reads in that time, and its end is still noticed within a TTL.
 const firstRefusalPause = time.Second
 
 // reportLeaders calls f with the leaders until stop is called. stop waits for the last call of f.

@@ -57,7 +57,7 @@ func (h *heldTicket) traceLost(cause error) {
 func (h *heldTicket) end() {
 	h.ended.Store(true)
 	for _, w := range h.watchers {
-		w.check()
+		w.ctx.Cancel(w.participant.knownLossCause())
 	}
 	h.watchers = nil
 }
@@ -154,6 +154,7 @@ func (s *Session) dropRef(r *ref, all bool) (trace *hooks.Acquisition, v verdict
 
 // markLost is called when a held ticket was found gone. The caller finds out why, and then calls traceLost.
 func (s *Session) markLost(h *heldTicket) {
+	s.MustLease().EndIfExpired() // first, so that the holders get that cause
 	s.updateKey(h.Key, func(k *sharedKey) {
 		h.end()
 		if k.holding == h {

@@ -38,7 +38,7 @@ func (p participant) watchForLoss(h *heldTicket, rev int64) *lossWatcher {
 	return w
 }
 
-// check cancels the context if the loss is known already. The caller may have the mutex of the keyTable.
+// check cancels the context if the loss is known already.
 func (w *lossWatcher) check() {
 	w.participant.lease().EndIfExpired()
 	if w.held.ended.Load() {

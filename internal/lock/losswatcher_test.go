@@ -2,6 +2,7 @@ package lock
 
 import (
 	"context"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -74,4 +75,39 @@ func TestLossWatcher_ContextsEndBeforeTheDeletion(t *testing.T) {
 		go m.beginRelease(m.hold.ref)
 		etcdtest.Eventually(t, func() bool { return isDone(owned) }, "the end of the context")
 	})
+}
+
+// lockedContext is a context of a program that guards its values with a mutex.
+type lockedContext struct {
+	context.Context
+	sync.Mutex
+}
+
+func (c *lockedContext) Value(key any) any {
+	c.Lock()
+	defer c.Unlock()
+	return c.Context.Value(key)
+}
+
+func TestLossWatcher_EndWaitsForNoSession(t *testing.T) {
+	program := &lockedContext{Context: t.Context()}
+	l, err := lease.Open(t.Context(), etcdtest.New(t).Client(t), lease.Config{TTL: 60, Ctx: program})
+	require.NoError(t, err)
+	m := NewMutex(new(NewSession(l, "")), "lock")
+	require.NoError(t, m.Lock(t.Context()))
+	owned := m.Ctx()
+
+	program.Lock() // keeps the end of the session in progress
+	defer program.Unlock()
+	go l.Orphan()
+	<-owned.Done()
+
+	ending := etcdtest.Go(func() error {
+		table := m.participant.table()
+		table.mu.Lock()
+		defer table.mu.Unlock()
+		m.hold.ref.end()
+		return nil
+	})
+	require.NoError(t, ending.Wait(t))
 }

@@ -83,6 +83,11 @@ func (p participant) neverOwner() v3.Cmp {
 // passed, the key was deleted with its lease, although the timer may not have run yet.
 func (p participant) lossCause() error {
 	p.lease().EndIfExpired()
+	return p.knownLossCause()
+}
+
+// knownLossCause is like lossCause, but never ends the session or waits for its end, which calls the program's context.
+func (p participant) knownLossCause() error {
 	if cause := context.Cause(p.lease().Lost()); cause != nil {
 		return cause
 	}
