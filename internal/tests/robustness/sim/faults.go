@@ -253,6 +253,7 @@ func restart(r *workload.Run, ctx context.Context, rnd *rand.Rand) string {
 		w.T().Fatalf("the server does not start again: %v", err)
 	}
 	w.audit()
+	w.awaitAudit()
 	for _, n := range r.Nodes {
 		n.DisturbAll(workload.Span{From: from, To: r.Now()})
 	}
