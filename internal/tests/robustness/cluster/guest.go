@@ -14,7 +14,7 @@ import (
 	"example.com/etcd/concurrency/internal/tests/robustness/workload"
 )
 
-// A Guest is another process that locks and elects, and is paused for longer than its leases live. It can't know of that,
+// A Guest is another process that locks and elects, and is paused, often for longer than its leases live. It can't know of that,
 // so nothing is checked of its ownerships. The run of the cluster checks what it writes under their guard right after a pause.
 //
 // It can be encoded as JSON.

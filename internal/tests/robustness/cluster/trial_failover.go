@@ -135,6 +135,7 @@ func (t *failoverTrial) countLeaderless(ctx context.Context, good []int) {
 var errExcused = errors.New("excused")
 
 // loginMetElection reports whether a read or a watch of the program has failed with its login, which etcd's client doesn't retry.
+// It does retry the read itself, so the error can't be that of the read.
 func (t *failoverTrial) loginMetElection(err error) bool {
 	return t.Auth.enabled() && errors.Is(err, rpctypes.ErrLeaderChanged)
 }
@@ -189,8 +190,10 @@ func (t *failoverTrial) write() {
 
 	key := t.prefix + "written"
 	op := pick(t.rnd, []clientv3.Op{clientv3.OpPut(key, ""), clientv3.OpDelete(key)})
-	_, _ = t.busy.Client().Txn(ctx).Then(op).Commit()
-	t.expect(sent.Load() <= 1, "a write of the program was sent %d times", sent.Load())
+	_, err := t.busy.Client().Txn(ctx).Then(op).Commit()
+
+	failedUnsent := err != nil && sent.Load() == 0
+	t.expect(sent.Load() == 1 || failedUnsent, "a write of the program was sent %d times, and returned %v", sent.Load(), err)
 }
 
 // sentKey finds the counter of a write in its context.
