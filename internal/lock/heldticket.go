@@ -154,7 +154,7 @@ func (s *Session) dropRef(r *ref, all bool) (trace *hooks.Acquisition, v verdict
 
 // markLost is called when a held ticket was found gone. The caller finds out why, and then calls traceLost.
 func (s *Session) markLost(h *heldTicket) {
-	s.MustLease().EndIfExpired() // first, so that the holders get that cause
+	s.MustLease().EndIfExpired() // first, so that the holders of this session get that cause
 	s.updateKey(h.Key, func(k *sharedKey) {
 		h.end()
 		if k.holding == h {
