@@ -21,7 +21,7 @@ import (
 //	Orphan             go on  goes on           expires, unless another client takes it over
 //	CloseAndRevoke     fail   is canceled       is revoked
 //	CloseAndLetExpire  fail   goes on a while   expires, unless another client takes it over
-//	Drain              fail   goes on           stays ours until CloseAndRevoke, which has to follow
+//	BeginClose         fail   goes on           stays ours until CloseAndRevoke, which has to follow
 //
 // A session may be ended more than once, as by a deferred Close. [Config.Ctx] is the context with which it was opened.
 
@@ -40,7 +40,7 @@ func (l *Lease) Close(ctx context.Context, grace time.Duration) error {
 	}
 
 	l.CloseAndLetExpire(grace)
-	if l.Revoked() {
+	if l.Gone() {
 		return nil
 	}
 	return cmp.Or(ctx.Err(), l.parent.Err())
@@ -90,15 +90,15 @@ func (l *Lease) CloseAndLetExpire(grace time.Duration) {
 	l.keptWatch.Close()
 }
 
-// Drain ends the session and returns at once. The keys of its holders stay while they stop their work, and then the
+// BeginClose ends the session and returns at once. The keys of its holders stay while they stop their work, and then the
 // owner calls [Lease.CloseAndRevoke]. So no other client may take the lease over, even if it was disclosed, and
 // releases and failed calls go on deleting their keys.
-func (l *Lease) Drain() {
-	l.drained.Store(true) // first, because the calls that are about to fail ask MayBeHandedOn
+func (l *Lease) BeginClose() {
+	l.closing.Store(true) // first, because the calls that are about to fail ask MayBeHandedOn
 	l.end(closed)
 }
 
-// Closed reports whether the lease can no longer be used because its owner has closed or drained the session. It is
+// Closed reports whether the lease can no longer be used because its owner has closed the session, or begun to. It is
 // false for a lease that was lost before.
 func (l *Lease) Closed() bool { return context.Cause(l.lost) == closed.cause }
 
@@ -119,7 +119,7 @@ func (l *Lease) revokeUntilExpiry(ctx context.Context) error {
 // Revoke revokes the lease of a session that is closed already, unless the lease is known to be gone. It retries
 // until ctx is done or the client is closed, even if Config.Ctx is done.
 func (l *Lease) Revoke(ctx context.Context) error {
-	if l.revoked.Load() {
+	if l.gone.Load() {
 		return nil
 	}
 
@@ -133,6 +133,6 @@ func (l *Lease) Revoke(ctx context.Context) error {
 		return err
 	}
 
-	l.revoked.Store(true)
+	l.gone.Store(true)
 	return nil
 }

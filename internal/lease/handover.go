@@ -25,7 +25,7 @@ func (l *Lease) MayBeHandedOn() bool {
 	if !l.disclosed.Load() || l.ctx.Err() == nil {
 		return false
 	}
-	return !l.drained.Load() // read last, because Drain sets it before it ends the session
+	return !l.closing.Load() // read last, because BeginClose sets it before it ends the session
 }
 
 // UntilHandedOn returns a context that ends with ctx, and with the session if the lease may be handed on then.

@@ -47,7 +47,7 @@ func credentialsOf(channel reflect.Value) tokenCredentials {
 	if f := fieldOf(fieldOf(fieldOf(reflect.Indirect(channel), "dopts"), "copts"), "PerRPCCredentials"); f.IsValid() {
 		all, _ := reflect.TypeAssert[[]credentials.PerRPCCredentials](f)
 		for _, c := range all {
-			// Those of the program may do anything.
+			// The program's own credentials may block or send requests, so only etcd's are asked for a token.
 			if c, ok := c.(tokenCredentials); ok && fmt.Sprintf("%T", c) == "*credentials.perRPCCredential" {
 				return c
 			}
