@@ -1,4 +1,4 @@
 // Package docs tests the pages and the examples: every program works when it is pasted, and the keys
 // have the documented format. The tests that compile programs have the build tag "check", and `make
-// readme` runs them.
+// doc-examples` runs them.
 package docs
