@@ -26,7 +26,7 @@
 //	inspect    Inspect and InspectPrefix                      inspect.go
 //	join       short joins, and the batches of a Mutex        lock/{join,jointxn,shortjoin,sharing}.go, batch/
 //	keys       keys that are reused, or restored from backup  lock/{ownkey,keytable,history,suffix}.go
-//	leader     RunLeader and LeaderStatus                     leader*.go, status.go
+//	leader     RunLeader and LeaderStatus                     leader.go, status.go, candidacy/
 //	locks      the calls of a Locks                           locks.go, broker/, batch/, lock/entry.go
 //	mutex      each kind of mutex, and NewLocker              *mutex.go, locker.go, lock/{acquire,handle,hold,local*}.go
 //	observer   Observe, Leaders and LeadersOf                 observe.go, observe/, lock/undecided.go

@@ -1,4 +1,4 @@
-package concurrency
+package candidacy
 
 import (
 	"context"
@@ -14,11 +14,7 @@ import (
 const firstRefusalPause = time.Second
 
 // reportLeaders calls f with the leaders until stop is called. stop waits for the last call of f.
-func (c *candidacy) reportLeaders(ctx context.Context, f func(Leader)) (stop func()) {
-	// Only watches with the same failover timeout share a stream, and each stream costs audits and a login.
-	observer := observerOf(ctx, c.client, c.prefix)
-	observer.FailoverTimeout = c.options.lease.FailoverTimeout()
-
+func reportLeaders(ctx context.Context, observer observe.Config, f func(observe.Leader)) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var reporting sync.WaitGroup
 	reporting.Go(func() { followLeaders(ctx, observer, f) })
@@ -30,10 +26,10 @@ func (c *candidacy) reportLeaders(ctx context.Context, f func(Leader)) (stop fun
 
 // followLeaders calls f with the leaders until ctx ends. A refused read ends an observer, but a candidate may
 // outlast the refusal, so it starts another.
-func followLeaders(ctx context.Context, observer observe.Config, f func(Leader)) {
+func followLeaders(ctx context.Context, observer observe.Config, f func(observe.Leader)) {
 	pause := firstRefusalPause
 	for ctx.Err() == nil {
-		for leader, err := range leaders(ctx, observer) {
+		for leader, err := range observe.Leaders(ctx, observer) {
 			if err == nil {
 				f(leader)
 				pause = firstRefusalPause

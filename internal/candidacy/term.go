@@ -1,4 +1,4 @@
-package concurrency
+package candidacy
 
 import (
 	"context"
@@ -6,10 +6,14 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
-	grpcstatus "google.golang.org/grpc/status"
+	"google.golang.org/grpc/status"
+
+	"example.com/etcd/concurrency/internal/lease"
+	"example.com/etcd/concurrency/internal/lock"
+	"example.com/etcd/concurrency/internal/txn"
 )
 
-// A term is one call of the work of [RunLeader]. It decides whether the result is the work's own, or only says that
+// A term is one call of the work of RunLeader. It decides whether the result is the work's own, or only says that
 // the leadership has ended. The work can learn of that in two ways: its context is canceled, or etcd rejects a write.
 type term struct {
 	began        bool
@@ -18,17 +22,15 @@ type term struct {
 	keyWasGone   bool  // a read after a rejected write has not found the leader's key
 }
 
-// outcome judges a term that has begun. leadErr is the error of [Election.Lead], which includes the resignation.
-func (t *term) outcome(leadErr error) roundOutcome {
-	deposed := t.keyWasGone || reportsKeyGone(leadErr)
-	switch {
-	case t.obeyedInterruption():
-		return leadershipLost
-	case deposed && t.writeWasRejected():
-		return leadershipLost
-	default:
-		return workFinished
+// wasCutShort reports whether the work has returned only because the leadership has ended. leadErr is the error of
+// [lock.Election.Lead], which includes the resignation.
+func (t *term) wasCutShort(leadErr error) bool {
+	if t.obeyedInterruption() {
+		return true
 	}
+
+	deposed := t.keyWasGone || reportsKeyGone(leadErr)
+	return deposed && t.writeWasRejected()
 }
 
 // obeyedInterruption reports whether the context of the work has ended, and the result says no more than that.
@@ -38,22 +40,22 @@ func (t *term) obeyedInterruption() bool {
 		return false
 	case t.result == nil, errors.Is(t.result, t.interruption), errors.Is(t.result, context.Canceled):
 		return true
-	case grpcstatus.Code(t.result) == codes.Canceled: // gRPC's error does not wrap the context's
+	case status.Code(t.result) == codes.Canceled: // gRPC's error does not wrap the context's
 		return true
 	default:
 		// Calls return the plain ErrSessionExpired, whereas the cause also says why the session has expired.
-		return errors.Is(t.result, ErrSessionExpired) && errors.Is(t.interruption, ErrSessionExpired)
+		return errors.Is(t.result, lease.ErrSessionExpired) && errors.Is(t.interruption, lease.ErrSessionExpired)
 	}
 }
 
 // writeWasRejected reports whether the result is how a write of a deposed leader fails. That alone proves nothing,
 // because the error may be about another lock or lease of the program.
 func (t *term) writeWasRejected() bool {
-	return reportsKeyGone(t.result) || errors.Is(t.result, ErrGuardFailed)
+	return reportsKeyGone(t.result) || errors.Is(t.result, txn.ErrGuardFailed)
 }
 
 // reportsKeyGone reports whether err says that a candidate no longer has its key.
 func reportsKeyGone(err error) bool {
-	return errors.Is(err, ErrSessionExpired) || errors.Is(err, ErrElectionNotLeader) ||
+	return errors.Is(err, lease.ErrSessionExpired) || errors.Is(err, lock.ErrElectionNotLeader) ||
 		errors.Is(err, rpctypes.ErrLeaseNotFound)
 }

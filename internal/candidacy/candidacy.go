@@ -1,0 +1,213 @@
+// Package candidacy is the engine of RunLeader.
+//
+// A candidacy runs in rounds, each with one session, one campaign and at most one term. It keeps these invariants:
+//
+//   - The work never runs twice at once, and the candidate resigns only after the work has returned.
+//   - A round does not campaign before it has tried to revoke the lease of the previous one.
+//   - No report of a leader runs after [Run].
+//
+// candidacy.go has the rounds, and uses the other files, which know nothing of each other: sessions.go opens and closes
+// the sessions, term.go judges the result of the work, and status.go and report.go keep the program informed.
+package candidacy
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	v3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/contexts"
+	"example.com/etcd/concurrency/internal/hooks"
+	"example.com/etcd/concurrency/internal/lease"
+	"example.com/etcd/concurrency/internal/lock"
+	"example.com/etcd/concurrency/internal/observe"
+	"example.com/etcd/concurrency/internal/perclient"
+	"example.com/etcd/concurrency/internal/retry"
+)
+
+// fullStorePause is long, because a store stays full until an operator acts, and each attempt logs warnings.
+const fullStorePause = 10 * time.Second
+
+// Config has the arguments and options of RunLeader.
+type Config struct {
+	Client      *v3.Client
+	Name, Value string
+	Ctx         context.Context // of WithContext, or its default
+	Lease       lease.Config    // of the first session, without a trace
+	NewTracer   func() *hooks.Tracer
+	Leaders     func(observe.Leader) // may be nil
+	Status      *Status              // may be nil
+
+	// NewElection returns a handle on a new session, and the work to call when that handle leads.
+	NewElection func(*lease.Lease) (*lock.Election, Work)
+}
+
+// Work is what the program does while it leads.
+type Work func(context.Context) error
+
+// Run implements concurrency.RunLeader.
+func Run(ctx context.Context, config Config) (err error) {
+	c := candidacy{
+		Config:   config,
+		shared:   perclient.Of(config.Client),
+		sessions: sessions{client: config.Client, next: config.Lease},
+	}
+	defer func() { c.traceEnd(ctx, err) }()
+
+	// Only watches with the same failover timeout share a stream, and each stream costs audits and a login.
+	observer := observe.Config{Client: c.Client, Prefix: c.Name + "/", FailoverTimeout: c.Lease.FailoverTimeout()}
+	if c.Leaders != nil {
+		stopReporting := reportLeaders(ctx, observer, c.Leaders)
+		defer stopReporting()
+	}
+	if c.Status != nil {
+		c.Status.start(c.shared)
+		defer c.Status.stop()
+		stopReporting := reportLeaders(ctx, observer, c.Status.observe)
+		defer stopReporting()
+	}
+
+	return c.run(ctx)
+}
+
+// A candidacy is one call of [Run].
+type candidacy struct {
+	Config
+
+	shared   *perclient.State
+	sessions sessions
+	hadRoom  bool // the store was not full from the start
+}
+
+// A roundOutcome says how a round has ended, and so what follows it.
+type roundOutcome int
+
+const (
+	workFinished   roundOutcome = iota // the work has returned for a reason of its own
+	leadershipLost                     // the work has returned because its term has ended
+	failedForNow                       // there was no term, but the next round may have one
+	failedForGood                      // there was no term, because of a permanent error
+	storeFull                          // there was no term, because the store has become full
+)
+
+// run plays one round after the other, and returns the result of RunLeader.
+func (c *candidacy) run(ctx context.Context) error {
+	// A session whose context is done keeps its lease, so its campaign has to be canceled as well.
+	running, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	detach := context.AfterFunc(c.Ctx, func() { cancel(context.Cause(c.Ctx)) })
+	defer detach()
+
+	for failures := 0; ; failures++ {
+		if err := c.stopped(ctx); err != nil {
+			return err
+		}
+
+		outcome, err := c.round(running)
+		switch outcome {
+		case workFinished, failedForGood:
+			return err
+		case leadershipLost:
+			failures = 0
+			c.pause(running, retry.Backoff(failures))
+		case failedForNow:
+			c.pause(running, retry.Backoff(failures))
+		case storeFull:
+			c.pause(running, retry.Jitter(fullStorePause))
+		}
+	}
+}
+
+// stopped returns the error with which the program has stopped RunLeader, or nil.
+func (c *candidacy) stopped(ctx context.Context) error {
+	err := cmp.Or(ctx.Err(), c.Ctx.Err())
+	if err == nil && c.shared.Conn.Closed() {
+		return context.Canceled
+	}
+	return err
+}
+
+// pause waits for the duration d, or until ctx is done or the client is closed.
+func (c *candidacy) pause(ctx context.Context, d time.Duration) {
+	ctx, stop := contexts.Join(ctx, c.shared.Conn.Ctx())
+	defer stop()
+	retry.Sleep(ctx, d)
+}
+
+// round opens a session, campaigns, calls the work if it is elected, and closes the session. The error is the result
+// of the work, or else the reason why that was not called.
+func (c *candidacy) round(ctx context.Context) (roundOutcome, error) {
+	l, err := c.sessions.open(ctx, c.NewTracer())
+	if err != nil {
+		c.Status.ended(err)
+		return c.outcomeOfFailure(ctx, err), err
+	}
+	var t term
+	defer func() { c.sessions.close(ctx, l, t.began) }() // even if the work panics
+	c.Status.opened(l)
+	c.sessions.revokePrevious(ctx, l)
+
+	e, work := c.NewElection(l)
+	err = e.Lead(ctx, c.Value, func(ctx context.Context) error {
+		c.serve(ctx, e, work, &t)
+		return nil // so that err is only about the leadership
+	})
+	c.Status.ended(err)
+
+	// A full store grants no lease, but it lets a session take one over. Then only the campaign can tell.
+	if !c.sessions.useGivenLease() || !errors.Is(err, rpctypes.ErrNoSpace) {
+		c.hadRoom = true
+	}
+
+	switch {
+	case t.began && t.wasCutShort(err):
+		return leadershipLost, t.result
+	case t.began:
+		return workFinished, t.result
+	case reportsKeyGone(err):
+		return failedForNow, err
+	default:
+		return c.outcomeOfFailure(ctx, err), err
+	}
+}
+
+// serve calls the work of an elected candidate, and records in t how that has ended.
+func (c *candidacy) serve(ctx context.Context, e *lock.Election, work Work, t *term) {
+	t.began = true
+	ticket := lock.Ticket{Key: e.Ticket().Key, Rev: e.LastRev()}
+	c.Status.elected(ctx, observe.Leader{Key: ticket.Key, Rev: ticket.Rev, Value: c.Value, Revision: e.Header().GetRevision()})
+
+	t.result = work(ctx)
+	t.interruption = context.Cause(ctx)
+
+	// etcd may reject a write before the watch has reported the loss. Only a read tells that from a guard that has
+	// failed for another reason: a resignation that is retried cannot know who has deleted the key.
+	if t.writeWasRejected() {
+		t.keyWasGone = e.Gone(ctx, ticket)
+	}
+}
+
+// outcomeOfFailure judges the error of opening a session or of a campaign.
+func (c *candidacy) outcomeOfFailure(ctx context.Context, err error) roundOutcome {
+	switch {
+	case c.hadRoom && errors.Is(err, rpctypes.ErrNoSpace):
+		return storeFull
+	case ctx.Err() != nil:
+		return failedForNow // run then returns the reason why it was stopped, instead of err
+	case c.shared.Conn.Retriable(err):
+		return failedForNow
+	default:
+		return failedForGood
+	}
+}
+
+// traceEnd reports that RunLeader returns err, which is a failure unless the program has stopped it.
+func (c *candidacy) traceEnd(ctx context.Context, err error) {
+	if c.stopped(ctx) != nil && lock.Interrupted(err) {
+		err = nil
+	}
+	c.NewTracer().LeftElection(ctx, c.Name, err)
+}

@@ -1,0 +1,126 @@
+package candidacy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	"example.com/etcd/concurrency/internal/lease"
+	"example.com/etcd/concurrency/internal/observe"
+	"example.com/etcd/concurrency/internal/perclient"
+)
+
+// Status is what a candidacy tells the rest of the program.
+type Status struct {
+	mu    sync.Mutex
+	state leaderState
+}
+
+type leaderState struct {
+	client   *perclient.State // nil unless RunLeader is running
+	session  *lease.Lease     // nil between two campaigns
+	queued   bool             // the session has joined the election
+	failure  error            // why the last campaign or term ended
+	term     context.Context  // the context of work; nil until the session leads
+	self     observe.Leader   // this process at the start of its latest term
+	observed observe.Leader
+}
+
+var (
+	errNotRunning   = errors.New("concurrency: RunLeader is not running")
+	errNotCandidate = errors.New("concurrency: not a candidate in the election")
+)
+
+// Leading implements concurrency.LeaderStatus.Leading.
+func (s *Status) Leading() bool { return s.load().leading() }
+
+// Leader implements concurrency.LeaderStatus.Leader.
+func (s *Status) Leader() observe.Leader {
+	state := s.load()
+	// The watch may lag behind the start and the end of this process's own term. The revision
+	// alone does not identify the term, because a store that was wiped counts from the beginning.
+	leading, observedSelf := state.leading(), state.observed.Rev == state.self.Rev && state.observed.Key == state.self.Key
+	switch {
+	case leading && !observedSelf:
+		return state.self
+	case !leading && observedSelf:
+		return observe.Leader{}
+	}
+	return state.observed
+}
+
+// Health implements concurrency.LeaderStatus.Health.
+func (s *Status) Health() error {
+	state := s.load()
+	switch {
+	case state.client == nil:
+		return errNotRunning
+	case state.session != nil && state.queued:
+		return state.health()
+	case state.failure != nil:
+		return state.client.Conn.Explain(fmt.Errorf("%w: %w", errNotCandidate, state.failure))
+	}
+	return state.client.Conn.Explain(errNotCandidate)
+}
+
+func (s leaderState) leading() bool { return s.term != nil && s.term.Err() == nil }
+
+// health is the health of a session that has joined the election.
+func (s leaderState) health() error {
+	// A deposed leader does not campaign again until its work has returned.
+	if s.term != nil && !s.leading() {
+		return fmt.Errorf("%w: %w", errNotCandidate, context.Cause(s.term))
+	}
+	return s.session.Health()
+}
+
+func (s *Status) load() leaderState {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.state
+}
+
+// update changes the state. It does nothing if s is nil, as it is without WithStatus.
+func (s *Status) update(change func(*leaderState)) {
+	if s == nil {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change(&s.state)
+}
+
+func (s *Status) start(client *perclient.State) {
+	s.update(func(state *leaderState) {
+		if state.client != nil {
+			panic("concurrency: RunLeader: the LeaderStatus is in use by another call")
+		}
+		state.client = client
+	})
+}
+
+func (s *Status) stop() {
+	s.update(func(state *leaderState) { *state = leaderState{} })
+}
+
+func (s *Status) observe(leader observe.Leader) {
+	s.update(func(state *leaderState) { state.observed = leader })
+}
+
+func (s *Status) opened(session *lease.Lease) {
+	s.update(func(state *leaderState) { state.session, state.queued, state.term = session, false, nil })
+}
+
+// Joined is called when the candidate has a place in the queue.
+func (s *Status) Joined() {
+	s.update(func(state *leaderState) { state.queued = true })
+}
+
+func (s *Status) elected(term context.Context, self observe.Leader) {
+	s.update(func(state *leaderState) { state.term, state.self = term, self })
+}
+
+func (s *Status) ended(err error) {
+	s.update(func(state *leaderState) { state.session, state.failure = nil, err })
+}
