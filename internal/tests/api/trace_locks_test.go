@@ -19,7 +19,7 @@ func TestTrace_EveryGoroutineOfALocalMutex(t *testing.T) {
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		l.network.SetRoundTrip(virtual.RoundTrip{Min: 20 * time.Millisecond, Max: 20 * time.Millisecond})
 		r := &record{}
-		s := session(t, l.client, r.option(), concurrency.WithTrace(&concurrency.Trace{Requested: r.line("Requested")}))
+		s := session(t, l.client, r.option())
 		m := concurrency.NewLocalMutex(s, l.name)
 		var requests sync.WaitGroup
 		for range 10 {
@@ -59,7 +59,9 @@ func TestTrace_HoldsOfAnOrphanedSession(t *testing.T) {
 		require.True(t, r.one(t, "Lost").line.Election)
 		require.NoError(t, dropped.Resign(t.Context()))
 		require.NoError(t, s.Close())
-		require.Equal(t, []string{"Joined", "Acquired", "Joined", "Acquired", "Ended", "Released", "Lost"}, r.names())
+		require.Equal(t, []string{
+			"Opened", "Requested", "Joined", "Acquired", "Requested", "Joined", "Acquired", "Ended", "Released", "Lost",
+		}, r.names())
 	})
 }
 
