@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -15,6 +16,21 @@ var errNoRoute = status.Error(codes.Unimplemented, "")
 // NoRoute reports whether err is what Envoy sends to a gRPC client in place of the status 404. A server
 // that lacks a method uses the same code, but names the method.
 func NoRoute(err error) bool { return errors.Is(err, errNoRoute) }
+
+// NoBackend reports whether err is what Envoy sends while it can't reach a server, although its code does not say so.
+//
+// Envoy translates its own HTTP responses for a gRPC client. The body becomes the message, and most statuses become
+// Unknown. Servers use that code for their own errors too, so only the message tells them apart.
+func NoBackend(err error) bool {
+	return slices.ContainsFunc(noBackendErrors, func(target error) bool { return errors.Is(err, target) })
+}
+
+var noBackendErrors = []error{
+	errNoRoute,
+	status.Error(codes.Unknown, ""), // 500, for a route without a valid backend
+	status.Error(codes.Unknown, "stream timeout"),  // 408
+	status.Error(codes.Unknown, "request timeout"), // 408
+}
 
 // HTTPStatus returns the status with which an HTTP server, such as a gateway, has responded in place of
 // etcd. It returns 0 for any other error. gRPC reports the status only in the text.

@@ -33,7 +33,7 @@ func (c *Client) Record(err error) {
 			c.lastFailure.Store(nil)
 		}
 	case !errors.Is(err, context.Canceled) && !errors.Is(err, context.DeadlineExceeded):
-		if rawclient.NoRoute(err) { // it has no message
+		if rawclient.NoBackend(err) { // its message, if any, does not say so
 			err = fmt.Errorf("a gateway has no route to etcd: %w", err)
 		}
 		c.lastFailure.Store(new(err))

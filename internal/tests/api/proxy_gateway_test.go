@@ -27,21 +27,21 @@ import (
 var errNotFound = status.Error(codes.Unimplemented,
 	`unexpected HTTP status code received from server: 404 (Not Found); transport: received unexpected content-type "text/plain"`)
 
-// behindGateway returns a client whose gateway responds with 404 while down is set.
-func behindGateway(b *virtual.Bubble) (c *clientv3.Client, network *virtual.Network, down *atomic.Bool) {
+// behindGateway returns a client whose gateway fails requests and new streams with err while down is set.
+func behindGateway(b *virtual.Bubble, name string, err error) (c *clientv3.Client, network *virtual.Network, down *atomic.Bool) {
 	down = new(atomic.Bool)
-	c, network = b.Client("behind a gateway", grpc.WithChainUnaryInterceptor(func(
+	c, network = b.Client(name, grpc.WithChainUnaryInterceptor(func(
 		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 	) error {
 		if down.Load() {
-			return errNotFound
+			return err
 		}
 		return invoke(ctx, method, req, reply, cc, opts...)
 	}), grpc.WithChainStreamInterceptor(func(
 		ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
 	) (grpc.ClientStream, error) {
 		if down.Load() {
-			return nil, errNotFound
+			return nil, err
 		}
 		return open(ctx, desc, cc, method, opts...)
 	}))
@@ -51,7 +51,7 @@ func behindGateway(b *virtual.Bubble) (c *clientv3.Client, network *virtual.Netw
 func TestGateway_RestartEndsNoTermAndNoWait(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t := b.T()
-		c, network, down := behindGateway(b)
+		c, network, down := behindGateway(b, "client", errNotFound)
 		first, stopFirst := runWithStatus(t, c, "first")
 		defer stopFirst()
 		second, stopSecond := runWithStatus(t, c, "second")
@@ -76,7 +76,7 @@ func TestGateway_RestartEndsNoTermAndNoWait(t *testing.T) {
 func TestGateway_WrongAddressShowsTheStatus(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t := b.T()
-		c, _, down := behindGateway(b)
+		c, _, down := behindGateway(b, "client", errNotFound)
 		down.Store(true)
 		candidate, stop := runWithStatus(t, c, "mine")
 		defer stop()
@@ -101,7 +101,7 @@ func TestGateway_WrongAddressShowsTheStatus(t *testing.T) {
 func TestGateway_WrappedLeaseIsNoTestDouble(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t := b.T()
-		c, _, down := behindGateway(b)
+		c, _, down := behindGateway(b, "client", errNotFound)
 		counted(t, c)
 		given := granted(t, c, 30)
 		down.Store(true)
