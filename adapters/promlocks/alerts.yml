@@ -56,7 +56,7 @@ groups:
           summary: "Calls of {{ $labels.job }} keep timing out while they wait for {{ $labels.name }}."
 
       - alert: LockLost
-        expr: increase(lock_lost_total{cause=~"deadline|lease gone"}[10m]) > 0
+        expr: increase(lock_lost_total{cause=~"deadline|lease gone|other"}[10m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} lost {{ $labels.name }} ({{ $labels.cause }})."

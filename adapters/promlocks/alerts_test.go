@@ -90,6 +90,19 @@ func TestAlerts(t *testing.T) {
 			},
 			resolved: []string{"LockLost"},
 		},
+		"leader may not read its key": {
+			start: func(f *fleet) {
+				denied, standby := f.replica(), f.replica()
+				faults := fault.Wrap(denied.client)
+				f.after(0, func() { f.lead(denied, "leader", time.Hour) })
+				f.after(time.Second, func() { f.lead(standby, "leader", time.Hour) })
+				f.after(time.Minute, func() {
+					faults.Refuse(fault.Txn, 1, codes.PermissionDenied, "etcdserver: permission denied")
+					faults.Refuse(fault.Get, 1, codes.PermissionDenied, "etcdserver: permission denied")
+				})
+			},
+			resolved: []string{"LockLost"},
+		},
 		"hung holder": {
 			start: func(f *fleet) {
 				holder, waiter := f.replica(), f.replica()

@@ -97,7 +97,7 @@ func (c *lockCall) hold(current *ref) (r *ref) {
 		if r == nil {
 			r = h.addRef(c.sharesRef, nil)
 		}
-		if r.trace == nil {
+		if !r.trace.IsHeld() { // a ref outlasts the loss that [lossWatcher.giveUp] reports
 			r.trace = c.trace
 			c.trace.Acquired(c.lease().Trace(), t.Rev)
 		} else {

@@ -57,7 +57,8 @@ func (h *hold) contextCovers(next *ref) bool {
 	if next == nil || h.watcher == nil {
 		return false
 	}
-	return next.heldTicket == h.ref.heldTicket
+	// A refused read ends the context, but leaves the ticket, which a later call can prove to own again.
+	return next.heldTicket == h.ref.heldTicket && h.ctx.Err() == nil
 }
 
 // endContext ends the context that was given out, if there is one.

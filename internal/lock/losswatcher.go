@@ -14,7 +14,7 @@ import (
 const watchDelay = 50 * time.Millisecond
 
 // A lossWatcher cancels the context of a holder when the lock is lost: when the session ends, the key is
-// deleted, or another handle releases the ticket.
+// deleted or may not be read, or another handle releases the ticket.
 type lossWatcher struct {
 	ctx         *contexts.Checked
 	participant participant
@@ -86,7 +86,7 @@ func (w *lossWatcher) watchEnded(ctx context.Context, deleted bool) {
 	if !deleted {
 		read, _, err := p.session.read(ctx, p.ownRanges(h.Key), 0)
 		if err != nil {
-			w.ctx.Cancel(err) // a process that may not read its key can't know whether it owns
+			w.giveUp(err)
 			return
 		}
 		deleted = !p.inAllQueues(h.Ticket, read)
@@ -95,4 +95,19 @@ func (w *lossWatcher) watchEnded(ctx context.Context, deleted bool) {
 		p.session.markLost(h)
 		p.session.traceLost(h, p.verifiedLossCause(ctx))
 	}
+}
+
+// giveUp counts the lock as lost, because a process that may not read its key can't know whether it owns. The ticket
+// stays until its release, so it protects the work that is still stopping.
+func (w *lossWatcher) giveUp(refusal error) {
+	if w.ctx.Err() != nil {
+		return // the lock was released or lost during the read
+	}
+
+	// A release needs the mutex too, so the work can't return and report one before the loss is reported.
+	t := w.participant.table()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	w.ctx.Cancel(refusal)
+	w.held.traceLost(refusal)
 }

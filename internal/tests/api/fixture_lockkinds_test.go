@@ -179,13 +179,15 @@ func kindsNamed(names ...string) []lockKind {
 }
 
 // open returns a new session and a holder on it.
-func (k lockKind) open(tb testing.TB, c *clientv3.Client, name string) (*concurrency.Session, holder) {
+func (k lockKind) open(
+	tb testing.TB, c *clientv3.Client, name string, opts ...concurrency.SessionOption,
+) (*concurrency.Session, holder) {
 	tb.Helper()
 	if k.handle != nil {
-		s := session(tb, c)
+		s := session(tb, c, opts...)
 		return s, k.handle(s, name)
 	}
-	h := &locksHandle{tb: tb, locks: concurrency.NewLocks(c), name: name, options: k.options}
+	h := &locksHandle{tb: tb, locks: concurrency.NewLocks(c, opts...), name: name, options: k.options}
 	tb.Cleanup(func() { h.locks.Close(context.Background()) })
 	s, err := h.locks.Session(tb.Context())
 	require.NoError(tb, err)
