@@ -22,10 +22,23 @@ func (p participant) search(ctx context.Context) (all cleanups) {
 	}
 	// A server limits the operations in a request. It has accepted the join, which has two for each queue.
 	for some := range slices.Chunk(ranges, max(3, 2*len(p.prefixes()))) {
-		read, _, _ := p.session.read(ctx, some, 0) // after an error, the next call searches again
+		read, _, err := p.session.read(ctx, some, 0)
+		if err != nil {
+			p.searchAgain(ctx)
+			break
+		}
 		all = append(all, p.cleanUpLeftovers(ctx, ticketsOf(slices.Concat(read...)))...)
 	}
 	return all
+}
+
+// searchAgain plans a search after a read has failed, unless its context or the session has ended. There may be no next
+// call to find the leftover, which could block a waiting one for good.
+func (p participant) searchAgain(ctx context.Context) {
+	if ctx.Err() == nil && p.lease().Ctx().Err() == nil {
+		// Not at once, because it would be shared with the planned search that has just failed.
+		time.AfterFunc(searchDelay, func() { p.searchLater() })
+	}
 }
 
 // mayHideInherited reports whether the queue may have an inherited key that the join has not dealt with.

@@ -143,6 +143,34 @@ func TestLeftovers_BehindManyWaiters(t *testing.T) {
 	}
 }
 
+func TestLeftovers_RefusedSearchIsRepeated(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		useTogether(t, 1, func(string) holder { return viaLocks(concurrency.Shared())(t, p, "queue") })
+		txns, _ := p.sent()
+		s.repeat(txns[:1])
+		for range 20 {
+			rival := lockOf(session(t, s.outside), "queue")
+			startBlocked(t, t.Context(), func(ctx context.Context) error {
+				return rival.during(ctx, func(context.Context) error { return nil })
+			})
+		}
+		waiter := startBlocked(t, t.Context(), viaLocks()(t, p, "queue").take)
+		s.Sleep(2 * time.Second)
+
+		p.sent()
+		p.setGateway(func(context.Context, *pb.TxnRequest) error { return errRateLimit })
+		s.Sleep(18 * time.Second) // ends before the first audit
+		p.setGateway(nil)
+		_, searches := p.sent()
+		require.True(t, waiter.Running())
+
+		s.Sleep(10 * time.Second)
+		require.NoError(t, promptly(t, waiter))
+		require.Equal(t, 2, searches)
+	})
+}
+
 // A process was paused, and meanwhile its successor has released the lock and taken it again.
 func TestLeftovers_NewerTicketOfASuccessorStays(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
