@@ -49,7 +49,7 @@ var stuck = map[string]struct {
 		[]string{"client a began 5001 calls at one instant"},
 	},
 	"leak": { // leaves a goroutine behind that is not the library's
-		virtual.Options{AllowUnreleased: true},
+		virtual.Options{OfProgram: true},
 		func(b *virtual.Bubble) {
 			client, _ := b.Client("a")
 			concurrency.NewLocks(client).Acquire(context.Background(), "never released")
@@ -68,7 +68,7 @@ var stuck = map[string]struct {
 		[]string{"panic: the test's own message"},
 	},
 	"recovered panic": {
-		virtual.Options{AllowUnreleased: true},
+		virtual.Options{OfProgram: true},
 		func(b *virtual.Bubble) {
 			client, _ := b.Client("a")
 			concurrency.NewLocks(client).Acquire(context.Background(), "never released")
