@@ -18,4 +18,4 @@ go test -race -vet=off -count=1 -tags check .
 
 adapters=example.com/etcd/concurrency/adapters
 go mod edit -require $adapters@v0.0.0 -replace "$adapters=$checkout/adapters"
-go build -mod=mod $adapters/promlocks $adapters/otellocks
+go build -race -mod=mod $adapters/promlocks $adapters/otellocks # as above, so that the client is compiled once
