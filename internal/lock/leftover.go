@@ -38,7 +38,7 @@ func (p participant) isOfLease(t Ticket) bool {
 
 // isLookalike reports whether a ticket that seems to be inherited may have another lease. With the lease 1, the key
 // of a MultiMutex in "jobs" looks like that of a Mutex "jobs/1". Reads of a queue don't show leases, so it reads
-// the key, and after an error leaves the doubt to a later search.
+// the key, and after an error leaves the doubt to the next call.
 func (p participant) isLookalike(ctx context.Context, t Ticket) bool {
 	below := func(prefix string) bool { return strings.HasPrefix(t.Key, prefix+p.session.hexID+"/") }
 	if t.Rev > p.lease().AdoptedAt() || !slices.ContainsFunc(p.prefixes(), below) {
@@ -52,11 +52,7 @@ func (p participant) isLookalike(ctx context.Context, t Ticket) bool {
 	resp, err := lease.Do(ctx, p.lease(), func(ctx context.Context) (*v3.GetResponse, error) {
 		return p.lease().Conn().KV().Get(ctx, t.Key)
 	})
-	if err != nil {
-		p.searchAgain(ctx)
-		return true
-	}
-	if len(resp.Kvs) > 0 && resp.Kvs[0].Lease != int64(p.session.id) {
+	if err != nil || len(resp.Kvs) > 0 && resp.Kvs[0].Lease != int64(p.session.id) {
 		return true
 	}
 	if len(resp.Kvs) > 0 {

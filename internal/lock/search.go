@@ -12,7 +12,13 @@ import (
 
 // search reads all our keys in the participant's queues, and deletes the leftovers among them in the
 // background. A call needs it if it may not have seen them, because it reads only a part of a long queue.
-func (p participant) search(ctx context.Context) (all cleanups) {
+func (p participant) search(ctx context.Context) cleanups {
+	all, _ := p.trySearch(ctx) // a call that is blocked all the same plans another search
+	return all
+}
+
+// trySearch is like search, but also reports whether a read has failed.
+func (p participant) trySearch(ctx context.Context) (all cleanups, failed bool) {
 	ranges := p.leaseRanges()
 	if p.session.group.size() > 1 { // one read of the whole queue costs less than one for each lease
 		ranges = nil
@@ -23,22 +29,10 @@ func (p participant) search(ctx context.Context) (all cleanups) {
 	// A server limits the operations in a request. It has accepted the join, which has two for each queue.
 	for some := range slices.Chunk(ranges, max(3, 2*len(p.prefixes()))) {
 		read, _, err := p.session.read(ctx, some, 0)
-		if err != nil {
-			p.searchAgain(ctx)
-			break
-		}
+		failed = failed || err != nil
 		all = append(all, p.cleanUpLeftovers(ctx, ticketsOf(slices.Concat(read...)))...)
 	}
-	return all
-}
-
-// searchAgain plans a search after a read has failed, unless its context or the session has ended. There may be no next
-// call to find the leftover, which could block a waiting one for good.
-func (p participant) searchAgain(ctx context.Context) {
-	if ctx.Err() == nil && p.lease().Ctx().Err() == nil {
-		// Not at once, because it would be shared with the planned search that has just failed.
-		time.AfterFunc(searchDelay, func() { p.searchLater() })
-	}
+	return all, failed
 }
 
 // mayHideInherited reports whether the queue may have an inherited key that the join has not dealt with.
@@ -60,39 +54,71 @@ type searches struct {
 	byPrefix map[string]*plannedSearch
 }
 
+// A plannedSearch is for the calls that are blocked and have not seen the whole queue.
 type plannedSearch struct {
-	timer *time.Timer
-	calls int // that want it
+	all  *searches
+	name string
+
+	// Guarded by the mutex of all:
+	timer   *time.Timer
+	calls   int // that want it, even if they have given up
+	waiters int // that are still blocked
 }
 
-// searchLater plans a search, for a call that is blocked and has not seen the whole queue. The search
-// takes place even if the call gives up. If the call learns that it needs none, it calls cancel.
-func (p participant) searchLater() (cancel func()) {
+// searchLater plans a search, which takes place even if the call gives up.
+func (p participant) searchLater() *plannedSearch {
 	all, name := p.session.searches, strings.Join(p.prefixes(), "\x00")
-	forget := func() {
-		all.mu.Lock()
-		defer all.mu.Unlock()
-		delete(all.byPrefix, name)
-	}
 	all.mu.Lock()
 	defer all.mu.Unlock()
+
 	s := all.byPrefix[name]
 	if s == nil {
-		s = &plannedSearch{timer: time.AfterFunc(searchDelay, func() {
-			defer forget() // not earlier, so that searches don't pile up in an outage
-			<-p.lease().Go(func(ctx context.Context) { p.search(ctx) })
-		})}
+		s = &plannedSearch{all: all, name: name}
+		s.timer = time.AfterFunc(searchDelay, func() { s.run(p) })
 		if all.byPrefix == nil {
 			all.byPrefix = map[string]*plannedSearch{}
 		}
 		all.byPrefix[name] = s
 	}
 	s.calls++
-	return func() {
-		all.mu.Lock()
-		defer all.mu.Unlock()
-		if s.calls--; s.calls == 0 && s.timer.Stop() {
-			delete(all.byPrefix, name)
-		}
+	return s
+}
+
+func (s *plannedSearch) run(p participant) {
+	failed := false
+	<-p.lease().Go(func(ctx context.Context) { _, failed = p.trySearch(ctx) })
+
+	s.all.mu.Lock()
+	defer s.all.mu.Unlock()
+	if failed && s.waiters > 0 { // they could wait for good, whereas a later call plans a search of its own
+		s.timer.Reset(searchDelay)
+		return
 	}
+	delete(s.all.byPrefix, s.name) // not earlier, so that searches don't pile up in an outage
+}
+
+// cancel is for a call that has learned that it needs no search. It does nothing if s is nil, like addWaiters.
+func (s *plannedSearch) cancel() {
+	if s == nil {
+		return
+	}
+	s.all.mu.Lock()
+	defer s.all.mu.Unlock()
+
+	s.calls--
+	if s.calls > 0 {
+		return
+	}
+	if stopped := s.timer.Stop(); stopped {
+		delete(s.all.byPrefix, s.name)
+	}
+}
+
+func (s *plannedSearch) addWaiters(n int) {
+	if s == nil {
+		return
+	}
+	s.all.mu.Lock()
+	defer s.all.mu.Unlock()
+	s.waiters += n
 }

@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -160,14 +161,32 @@ func TestLeftovers_RefusedSearchIsRepeated(t *testing.T) {
 
 		p.sent()
 		p.setGateway(func(context.Context, *pb.TxnRequest) error { return errRateLimit })
-		s.Sleep(18 * time.Second) // ends before the first audit
+		s.Sleep(15 * time.Second) // ends before the first audit
 		p.setGateway(nil)
 		_, searches := p.sent()
 		require.True(t, waiter.Running())
 
 		s.Sleep(10 * time.Second)
 		require.NoError(t, promptly(t, waiter))
-		require.Equal(t, 2, searches)
+		require.Equal(t, 3, searches)
+	})
+}
+
+func TestLeftovers_RefusedSearchEndsWithItsWaiters(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		for i := range 20 {
+			_, err := s.outside.Put(t.Context(), fmt.Sprint("queue/rival-", i), "")
+			require.NoError(t, err)
+		}
+		p := s.process("process")
+		require.ErrorIs(t, p.Do(t.Context(), "queue", noWork, concurrency.MaxWait(time.Second)), concurrency.ErrLocked)
+		s.Sleep(time.Second)
+
+		p.sent()
+		p.setGateway(func(context.Context, *pb.TxnRequest) error { return errRateLimit })
+		s.Sleep(time.Minute)
+		_, searches := p.sent()
+		require.Equal(t, 1, searches)
 	})
 }
 
