@@ -120,11 +120,12 @@ func (e *Entry) AwaitCleanup(ctx context.Context) { e.cleanups.wait(ctx, e.lease
 // Hold begins to hold the lock that the entry owns. The context is canceled when it is lost or released.
 func (e *Entry) Hold(trace *hooks.Acquisition) *contexts.Checked {
 	e.held.Ticket = e.queue.mine
+	var r *ref
 	if trace != nil {
-		e.held.addRef(false, trace)
+		r = e.held.addRef(false, trace)
 		trace.Acquired(e.lease().Trace(), e.held.Rev)
 	}
-	e.watcher = e.watchForLoss(&e.held, e.queue.header.Revision)
+	e.watcher = e.watchForLoss(&e.held, r, e.queue.header.Revision)
 	return e.watcher.ctx
 }
 

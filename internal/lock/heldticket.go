@@ -39,6 +39,14 @@ func (h *heldTicket) sharedRef() *ref {
 	return nil
 }
 
+// current returns r, unless that is a shared ref which other handles have released and acquired anew.
+func (r *ref) current() *ref {
+	if r.shared {
+		return cmp.Or(r.sharedRef(), r)
+	}
+	return r
+}
+
 func (h *heldTicket) addRef(shared bool, trace *hooks.Acquisition) *ref {
 	r := &ref{h, shared, trace}
 	h.refs = append(h.refs, r)
@@ -137,9 +145,7 @@ func (s *Session) passOn(r *ref, trace *hooks.Acquisition) {
 func (s *Session) dropRef(r *ref, all bool) (trace *hooks.Acquisition, v verdict) {
 	s.updateKey(r.Key, func(k *sharedKey) {
 		h := r.heldTicket
-		if r.shared {
-			r = cmp.Or(h.sharedRef(), r)
-		}
+		r = r.current()
 		trace = r.trace
 		h.refs = slices.DeleteFunc(h.refs, func(other *ref) bool { return other == r })
 		switch {

@@ -27,7 +27,7 @@ func (h *hold) context(p participant, rev int64) *contexts.Checked {
 	if h.ref.ended.Load() {
 		h.ctx = contexts.Ended(p.lossCause())
 	} else {
-		h.watcher = p.watchForLoss(h.ref.heldTicket, rev)
+		h.watcher = p.watchForLoss(h.ref.heldTicket, h.ref, rev)
 		h.ctx = h.watcher.ctx
 	}
 	return h.ctx

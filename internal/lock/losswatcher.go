@@ -19,13 +19,14 @@ type lossWatcher struct {
 	ctx         *contexts.Checked
 	participant participant
 	held        *heldTicket
+	ref         *ref // of the holder; nil for an [Entry] without a trace
 	watching    atomic.Bool
 	timer       *time.Timer // calls watch
 }
 
 // watchForLoss returns a lossWatcher for a ticket that existed at the revision rev.
-func (p participant) watchForLoss(h *heldTicket, rev int64) *lossWatcher {
-	w := &lossWatcher{participant: p, held: h}
+func (p participant) watchForLoss(h *heldTicket, r *ref, rev int64) *lossWatcher {
+	w := &lossWatcher{participant: p, held: h, ref: r}
 	w.ctx = contexts.WithCheck(p.lease().Ctx(), w.check)
 	w.timer = time.AfterFunc(watchDelay, func() { w.watch(rev) })
 	t := p.table()
@@ -109,5 +110,7 @@ func (w *lossWatcher) giveUp(refusal error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	w.ctx.Cancel(refusal)
-	w.held.traceLost(refusal)
+	if w.ref != nil { // other holders of the ticket find out for themselves
+		w.ref.current().trace.Lost(refusal)
+	}
 }

@@ -66,6 +66,22 @@ func TestTrace_AcquiringAgainAfterARefusedRead(t *testing.T) {
 	})
 }
 
+func TestTrace_RefusedReadSparesOtherHolds(t *testing.T) {
+	eachDeniedHolder(t, kindsNamed("Election"), func(t *testing.T, h holder, r *record, deny func()) {
+		require.NoError(t, h.take(t.Context()))
+		second := concurrency.NewElection(h.accessors.(*concurrency.Election).Session(), "lock")
+		err := second.Lead(t.Context(), "", func(context.Context) error {
+			deny()
+			return nil
+		})
+		require.ErrorIs(t, err, rpctypes.ErrPermissionDenied)
+
+		require.NoError(t, h.giveBack(t.Context()))
+		require.Len(t, r.of("Lost"), 1)
+		require.Len(t, r.of("Released"), 1)
+	})
+}
+
 func TestLogTrace_RefusedReadIsAnError(t *testing.T) {
 	t.Parallel()
 	for _, refusal := range []error{rpctypes.ErrPermissionDenied, errRateLimit, errors.New("of a wrapper")} {
