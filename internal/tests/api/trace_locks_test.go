@@ -46,6 +46,21 @@ func TestTrace_EveryGoroutineOfALocalMutex(t *testing.T) {
 	})
 }
 
+func TestTrace_LockThatIsLeftToExpire(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		r := &record{}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		s := session(t, l.client, r.option(), concurrency.WithTTL(5), concurrency.WithContext(ctx))
+		require.NoError(t, concurrency.NewMutex(s, l.name).Lock(ctx))
+
+		cause := r.one(t, "Lost").line.Err
+		require.ErrorIs(t, cause, context.DeadlineExceeded)
+		require.ErrorIs(t, cause, context.Canceled, "so it is no error for the log, the spans and the alerts")
+	})
+}
+
 func TestTrace_HoldsOfAnOrphanedSession(t *testing.T) {
 	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
