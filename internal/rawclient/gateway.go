@@ -28,8 +28,9 @@ func NoBackend(err error) bool {
 var noBackendErrors = []error{
 	errNoRoute,
 	status.Error(codes.Unknown, ""), // 500, for a route without a valid backend
-	status.Error(codes.Unknown, "stream timeout"),  // 408
-	status.Error(codes.Unknown, "request timeout"), // 408
+	status.Error(codes.Unknown, "stream timeout"),                       // 408
+	status.Error(codes.Unknown, "request timeout"),                      // 408
+	status.Error(codes.Unknown, "upstream max stream duration reached"), // 408
 }
 
 // HTTPStatus returns the status with which an HTTP server, such as a gateway, has responded in place of

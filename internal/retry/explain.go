@@ -34,7 +34,7 @@ func (c *Client) Record(err error) {
 		}
 	case !errors.Is(err, context.Canceled) && !errors.Is(err, context.DeadlineExceeded):
 		if rawclient.NoBackend(err) { // its message, if any, does not say so
-			err = fmt.Errorf("a gateway has no route to etcd: %w", err)
+			err = fmt.Errorf("a gateway has no route to etcd, or no response from it: %w", err)
 		}
 		c.lastFailure.Store(new(err))
 	}

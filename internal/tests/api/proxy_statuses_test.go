@@ -37,6 +37,7 @@ var gatewayResponses = []gatewayResponse{
 	{404, "", codes.Unimplemented, true},
 	{408, "stream timeout", codes.Unknown, true},
 	{408, "request timeout", codes.Unknown, true},
+	{408, "upstream max stream duration reached", codes.Unknown, true},
 	{421, "", codes.Unknown, true},
 	{429, "local_rate_limited", codes.Unavailable, true},
 	{500, "", codes.Unknown, true},
