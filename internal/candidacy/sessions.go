@@ -17,9 +17,9 @@ import (
 // A revocation fails while etcd is down, and etcd gives each lease a new TTL when it comes back. The key on that
 // lease would block the election, so the next round repeats the revocation:
 //
-//	the lease was       its key would stay                   it is revoked                if etcd refuses that
-//	given by WithLease  for good, if the program renews it   before a session is opened   it serves the next session
-//	granted             for a TTL                            after a session was opened   it expires
+//   - A lease of WithLease is revoked before the next session is opened. The program may renew it, so its key could stay
+//     for good. If etcd refuses, that lease serves the next session too.
+//   - A granted lease is revoked after the next session was opened. If etcd refuses, it expires.
 type sessions struct {
 	client   *v3.Client
 	next     lease.Config // of the next session
