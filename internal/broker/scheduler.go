@@ -136,12 +136,28 @@ func (s *scheduler) rejoin(c *call) {
 func (s *scheduler) beginRelease(holder *call, handOver bool) (successor *place) {
 	s.removeHolder(holder)
 	s.releasing++
+
 	c := s.next()
-	if handOver && c != nil && c.Rule == holder.Rule && c.Rule != lock.Readers && !c.overdue && !c.hasMetadata &&
-		s.hasRoom(c, s.occupants()-1) {
+	if handOver && s.maySucceed(c, holder) {
 		return s.addPlace(c)
 	}
 	return nil
+}
+
+// maySucceed reports whether the release of the holder may join for the call, which may be nil.
+func (s *scheduler) maySucceed(c, holder *call) bool {
+	switch {
+	case c == nil || c.Rule != holder.Rule:
+		return false
+	case c.Rule == lock.Readers:
+		return false // a reader does not wait for the release of another
+	case c.overdue:
+		return false // it only tries, and must not queue
+	case c.hasMetadata:
+		return false // its join needs its own credentials
+	default:
+		return s.hasRoom(c, s.occupants()-1) // the same request removes the holder
+	}
 }
 
 // endRelease is called when a release has a response, or is left to a cleanup. successor is the result
@@ -168,25 +184,37 @@ func (s *scheduler) decide() {
 func (s *scheduler) refuseOverdue() (changed bool) {
 	waits := s.anyPlace(waiting)
 	if !waits && len(s.holders) == 0 {
-		return false
+		return false // only a response can show whether the name is taken
 	}
+
+	// The latest go first, because each refusal may leave room for the rest.
 	for e := s.backlog.overdue.Back(); e != nil; {
 		c := e.Value.(*call)
 		e = e.Prev()
-		alike := !s.backlog.mixed() && (len(s.places) == 0 || s.places[0].rule == c.Rule)
-		if waits || !alike || !s.fits(c.Rule, len(s.holders)+len(s.places)+s.backlog.len-1) {
+		if waits || !s.fitsWithAll(c) {
 			c.behindHolder = !waits
 			s.fail(c, lock.ErrLocked)
 			changed = true
 		}
 	}
+
 	for _, p := range s.places {
-		if p.stage == waiting && p.call != nil && p.call.overdue {
+		overdue := p.call != nil && p.call.overdue
+		if overdue && p.stage == waiting {
 			s.fail(p.call, lock.ErrLocked)
 			changed = true
 		}
 	}
 	return changed
+}
+
+// fitsWithAll reports whether a call in the backlog can hold the name together with all holders and all other waiters.
+func (s *scheduler) fitsWithAll(c *call) bool {
+	if s.backlog.mixed() || !s.placesHave(c.Rule) {
+		return false
+	}
+	others := len(s.holders) + len(s.places) + s.backlog.len - 1
+	return s.fits(c.Rule, others)
 }
 
 // refuseAlike is called when the try of a place has found the name locked. That is also the result for
@@ -227,22 +255,36 @@ func (s *scheduler) serve() bool {
 		return false
 	}
 	p := s.places[i]
+
+	// Joins may reach etcd in any order, so the oldest call may have another place.
 	for _, other := range s.places {
-		if c := other.call; c != nil && c.number < p.call.number && other.rule == p.rule && !other.callJoins && !p.callJoins {
+		c := other.call
+		older := c != nil && c.number < p.call.number
+		if older && maySwapCalls(p, other) {
 			s.assign(other, p.call)
 			s.assign(p, c)
 		}
 	}
+
 	c := p.call
 	p.callJoins = false
 	if err := cmp.Or(c.ctx.Err(), s.sender.closed()); err != nil {
 		s.fail(c, err)
 		return true
 	}
+
 	s.removePlace(p)
 	p.stage, c.holderIndex, s.holders = held, len(s.holders), append(s.holders, c)
 	c.signal()
 	return true
+}
+
+// maySwapCalls reports whether each of the places can serve the call of the other.
+func maySwapCalls(p, q *place) bool {
+	if p.callJoins || q.callJoins {
+		return false // a call that sends the join itself is tied to its place
+	}
+	return p.rule == q.rule
 }
 
 // admit gives the next call a new place if there is room, and reports whether there was. An overdue
@@ -270,13 +312,24 @@ func (s *scheduler) hasRoom(c *call, occupants int) bool {
 	if c.overdue || c.number <= s.uncontended {
 		limit = maxJoining
 	}
-	n := len(s.places)
-	return s.fits(c.Rule, occupants) && n < limit && (n == 0 || s.places[0].rule == c.Rule) && !s.anyPlace(leaving)
+	if len(s.places) >= limit || !s.fits(c.Rule, occupants) {
+		return false
+	}
+	return s.placesHave(c.Rule) && !s.anyPlace(leaving)
 }
+
+// placesHave reports whether the places, if there are any, have the rule.
+func (s *scheduler) placesHave(r lock.Rule) bool { return len(s.places) == 0 || s.places[0].rule == r }
 
 // fits reports whether a call with the rule can hold the name together with so many occupants.
 func (s *scheduler) fits(r lock.Rule, occupants int) bool {
-	return occupants == 0 || r.Kind != "" && r.Kind == s.kind && (r.Limit == 0 || occupants < r.Limit)
+	if occupants == 0 {
+		return true
+	}
+
+	shares := r.Kind != "" && r.Kind == s.kind
+	belowLimit := r.Limit == 0 || occupants < r.Limit
+	return shares && belowLimit
 }
 
 // occupants returns the number of places, holders and former holders.
