@@ -18,7 +18,8 @@ const (
 // A call that times out costs a join and a deletion, like one that succeeds. If it cost reads of its own too, a
 // backlog that makes calls time out would raise the load, and so would never drain. The zero value allows any read.
 type pace struct {
-	latest, previous time.Duration // how long the last two reads took
+	latest, previous time.Duration // how long the last two reads took, see [pace.end]
+	ended            time.Time     // when the latest of them ended
 	began            time.Time     // when the last read began
 	beganForCall     time.Time     // likewise, of those for a call that had just failed
 	inARow           int           // such reads, without a long pause between them
@@ -65,8 +66,18 @@ func (p *pace) begin(u urgency) {
 	p.beganForCall = p.began
 }
 
-// end records how long a read took.
-func (p *pace) end(took time.Duration) {
+// end records the end of a read that began at the given time.
+//
+// Reads that were in flight together count as one, the quickest, because one outage holds them all up. A server
+// is slow only if it has responded, and then keeps a new read waiting too.
+func (p *pace) end(began time.Time) {
+	took := time.Since(began)
+	if began.Before(p.ended) {
+		p.latest = min(p.latest, took)
+		return
+	}
+
 	p.previous = p.latest
 	p.latest = took
+	p.ended = time.Now()
 }

@@ -27,7 +27,9 @@ func TestPace(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var p pace
 				for _, took := range test.took {
-					p.end(took)
+					began := time.Now()
+					time.Sleep(took)
+					p.end(began)
 				}
 				for range freeReads {
 					require.Zero(t, p.next(forFailedCall))
@@ -37,4 +39,27 @@ func TestPace(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestPace_ReadsInFlightTogether(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var p pace
+		slowReads := func() {
+			p.begin(routine)
+			began := time.Now()
+			for range maxReaders {
+				time.Sleep(time.Second)
+				p.end(began)
+			}
+		}
+
+		slowReads()
+		require.Zero(t, p.next(routine), "they may have met one outage")
+
+		slowReads()
+		require.NotZero(t, p.next(routine))
+
+		p.end(p.ended.Add(-time.Hour))
+		require.Equal(t, time.Second, p.latest, "a read that others have overtaken does not count")
+	})
 }
