@@ -21,6 +21,8 @@ type Session struct {
 	searches *searches
 	group    *SessionGroup
 	mutexes  *batch.Batcher // see [sharesUnseen]
+
+	lostCalls *limiter // see [Session.DelayIfLost]
 }
 
 // NewSession returns a session with the lease, in a group of its own.
@@ -89,6 +91,7 @@ func (g *SessionGroup) newSession(l *lease.Lease, identity string) Session {
 	return Session{
 		lease: l, id: l.ID(), hexID: HexID(l.ID()), identity: identity,
 		table: table, sweeper: &sweeper{}, searches: &searches{}, group: g, mutexes: mutexBatcherOf(l.PerClient()),
+		lostCalls: &limiter{},
 	}
 }
 
