@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -24,8 +25,10 @@ type connection struct {
 	spec          clientv3.ConfigSpec
 	usesTLS       bool
 	certRequested atomic.Bool // a server has asked for a client certificate
-	responded     bool        // a request has succeeded
-	failure       string      // why no server was reached since then
+
+	mu        sync.Mutex // guards the fields below
+	responded bool       // a request has succeeded
+	failure   string     // why no server was reached since then
 }
 
 func connect(ctx context.Context, spec clientv3.ConfigSpec) (*connection, error) {
@@ -65,6 +68,9 @@ func (c *connection) noteOutcome(
 	conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 ) error {
 	err := invoke(ctx, method, req, reply, conn, opts...)
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	if err == nil {
 		c.responded, c.failure = true, ""
 	}
@@ -89,6 +95,8 @@ func (c *connection) explain(err error, timeout time.Duration) error {
 }
 
 func (c *connection) likelyCause() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	switch rejected := c.certRequested.Load() && !c.responded; {
 	case rejected && c.spec.Secure.Cert == "":
 		return "the server requires a client certificate; use -cert and -key"

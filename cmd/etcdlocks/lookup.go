@@ -45,6 +45,9 @@ func (c command) lookUp(ctx context.Context, arg string) (match, error) {
 }
 
 func (c command) inspect(ctx context.Context, name string) (concurrency.Line, error) {
+	if c.evictToken != 0 { // an eviction does not show the time left on leases, which costs a request for each
+		return concurrency.Inspect(ctx, c.etcd.Client, name)
+	}
 	return concurrency.Inspect(ctx, c.etcd.Client, name, concurrency.WithLeases())
 }
 
