@@ -126,28 +126,31 @@ func (s *selector) restart() {
 // supervise compares the member of st with the others whenever it is suspected, until the client moves or
 // ctx ends.
 func (s *selector) supervise(ctx context.Context, st *stay, others []member) {
-	var slowUntil time.Time // a slow probe explains the failures of requests that were sent before its end
 	for ctx.Err() == nil {
 		select {
 		case <-st.suspected:
 		case <-ctx.Done():
 			return
 		}
-		failure, slow, began := st.failure.Swap(nil), st.stalledAfter()/4, time.Now()
+
+		failure, slow, began := st.failure.Load(), st.stalledAfter()/4, time.Now()
 		if to, ok := s.probe.quickerThan(ctx, st.conn, others); ok && s.move(ctx, to, true) {
 			return
 		}
 		took := time.Since(began)
 		if took > slow {
-			slowUntil = time.Now()
+			st.slowUntil.Store(new(time.Now()))
 		}
-		if failure != nil && failure.After(slowUntil) && s.tryAnother(ctx, others, st.stalledAfter()) {
+
+		if st.isToBlame(failure) && s.tryAnother(ctx, others, st.stalledAfter()) {
 			return
 		}
 		if ctx.Err() != nil {
 			st.suspect() // the next supervisor begins again
 			return
 		}
+
+		st.failure.CompareAndSwap(failure, nil) // only now, or the next supervisor would miss it
 		s.rest(ctx, st, took)
 	}
 }

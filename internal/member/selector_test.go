@@ -87,3 +87,34 @@ func TestSelector_LostConnectionBreaksOnlyStreamsOffAndAvoidsAFormerMember(t *te
 		}
 	})
 }
+
+func TestSelector_KeepsAFailureWhenAnotherMemberDisconnects(t *testing.T) {
+	for name, after := range map[string]time.Duration{"DuringTheProbe": ms, "DuringTheChoice": 10 * ms} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				refusing, healthy := &timedConn{latency: 2 * ms}, &timedConn{latency: ms}
+				s := using(t, refusing, healthy, &timedConn{latency: ms})
+				s.current.Load().expect(true).end(rpctypes.ErrGRPCRequestTooManyRequests)
+
+				time.Sleep(after)
+				s.setConnected([]balancer.SubConn{refusing, healthy})
+				time.Sleep(100 * ms)
+				require.Same(t, healthy, s.current.Load().conn)
+			})
+		})
+	}
+}
+
+func TestSelector_OutageStillExplainsAFailureWhenAMemberConnects(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		upAt := time.Now().Add(2 * time.Second)
+		first, second := &timedConn{latency: ms, upAt: upAt}, &timedConn{latency: ms, upAt: upAt}
+		s := using(t, first, second)
+		s.current.Load().expect(true).end(rpctypes.ErrGRPCTimeout)
+
+		time.Sleep(time.Until(upAt))
+		s.setConnected([]balancer.SubConn{first, second, &timedConn{latency: ms}})
+		time.Sleep(time.Second)
+		require.Same(t, first, s.current.Load().conn)
+	})
+}

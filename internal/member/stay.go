@@ -27,6 +27,7 @@ type stay struct {
 
 	suspected chan struct{}             // has a token if the members are to be compared
 	failure   atomic.Pointer[time.Time] // when the request that failed last was sent
+	slowUntil atomic.Pointer[time.Time] // when the last slow probe ended
 	memberID  atomic.Uint64             // 0 before the first response
 	usual     atomic.Int64              // a moving average of the latency, which may miss a concurrent sample
 }
@@ -56,6 +57,16 @@ func (st *stay) failed(err error, sent time.Time) {
 		st.failure.Store(&sent)
 	}
 	st.suspect()
+}
+
+// isToBlame reports whether a value of st.failure counts against the member. A slow probe explains the failures
+// of requests that were sent before its end.
+func (st *stay) isToBlame(failure *time.Time) bool {
+	if failure == nil {
+		return false
+	}
+	slowUntil := st.slowUntil.Load()
+	return slowUntil == nil || failure.After(*slowUntil)
 }
 
 // memberAtFault reports whether another member might not have returned err.
