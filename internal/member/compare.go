@@ -26,8 +26,8 @@ const (
 type prober func(context.Context, balancer.SubConn) bool
 
 // quickerThan returns one of the others that is much quicker than current. It reports false as soon as
-// current has answered, or when ctx ends.
-func (p prober) quickerThan(ctx context.Context, current balancer.SubConn, others []member) (member, bool) {
+// current has answered, or when ctx ends. The [patience] may be zero.
+func (p prober) quickerThan(ctx context.Context, current balancer.SubConn, others []member, patience time.Duration) (member, bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	var probing sync.WaitGroup
 	defer probing.Wait()
@@ -36,20 +36,26 @@ func (p prober) quickerThan(ctx context.Context, current balancer.SubConn, other
 		p.await(ctx, current, 1)
 		cancel()
 	})
+
+	if patience > headStart {
+		// Two probes would have fitted into that time, so a frozen member of a slow cluster is left no later.
+		retry.Sleep(ctx, patience)
+		return p.quickest(ctx, others, probesInARow-2)
+	}
 	retry.Sleep(ctx, headStart)
-	return p.quickest(ctx, others)
+	return p.quickest(ctx, others, probesInARow)
 }
 
 // quickest returns the first member that has answered its probes and waited for its margin. It reports
 // false if there are no members, or when ctx ends.
-func (p prober) quickest(ctx context.Context, members []member) (member, bool) {
+func (p prober) quickest(ctx context.Context, members []member, probes int) (member, bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	finished := make(chan member, len(members))
 	var probing sync.WaitGroup
 	for _, m := range members {
 		probing.Go(func() {
-			p.await(ctx, m.conn, probesInARow)
+			p.await(ctx, m.conn, probes)
 			wait := margin
 			if m.avoided() {
 				wait = avoidedMargin

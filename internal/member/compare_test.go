@@ -34,6 +34,7 @@ func TestQuickerThan(t *testing.T) {
 	for name, test := range map[string]struct {
 		current, other time.Duration
 		otherUpAfter   time.Duration
+		patience       time.Duration
 		avoided        bool
 		moves          bool
 		within         time.Duration
@@ -43,6 +44,8 @@ func TestQuickerThan(t *testing.T) {
 		"Frozen":               {current: never, other: ms, moves: true, within: 75 * ms},
 		"AllSlow":              {current: 2500 * ms, other: 1000 * ms, within: 2500 * ms},
 		"FrozenInASlowCluster": {current: never, other: 2000 * ms, moves: true, within: 6100 * ms},
+		"FrozenWithPatience":   {current: never, other: 2000 * ms, patience: 4000 * ms, moves: true, within: 6100 * ms},
+		"WithinThePatience":    {current: 1900 * ms, other: ms, patience: 2000 * ms, within: 1900 * ms},
 		"OtherRefuses":         {current: 3000 * ms, other: ms, otherUpAfter: never, within: 3000 * ms},
 		"OtherRecovers":        {current: never, other: ms, otherUpAfter: 2000 * ms, moves: true, within: 2600 * ms},
 		"SlowAndOtherAvoided":  {current: 200 * ms, other: ms, avoided: true, within: 200 * ms},
@@ -55,7 +58,7 @@ func TestQuickerThan(t *testing.T) {
 				if test.avoided {
 					other.left = began
 				}
-				_, moves := prober(timedProbe).quickerThan(t.Context(), &timedConn{latency: test.current}, []member{other})
+				_, moves := prober(timedProbe).quickerThan(t.Context(), &timedConn{latency: test.current}, []member{other}, test.patience)
 				require.Equal(t, test.moves, moves)
 				require.LessOrEqual(t, time.Since(began), test.within)
 			})
@@ -68,7 +71,7 @@ func TestQuickest_SpreadsClientsOverEqualMembers(t *testing.T) {
 		members := []member{{conn: &timedConn{latency: ms}}, {conn: &timedConn{latency: 2 * ms}}}
 		chosen := map[member]bool{}
 		for range 100 {
-			m, _ := prober(timedProbe).quickest(t.Context(), members)
+			m, _ := prober(timedProbe).quickest(t.Context(), members, probesInARow)
 			chosen[m] = true
 		}
 		require.Len(t, chosen, 2)

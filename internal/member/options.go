@@ -5,8 +5,8 @@
 // safe to send again. So no request of the program serves as a probe, and a cluster that is slow as a
 // whole gets no request twice.
 //
-// stay.go, selector.go, compare.go, inflight.go and watches.go decide, and need no connection. balancer.go and
-// probe.go connect them to gRPC. request.go, login.go and stream.go have the interceptors, and call.go links
+// stay.go, selector.go, compare.go, patience.go, inflight.go and watches.go decide, and need no connection. balancer.go
+// and probe.go connect them to gRPC. request.go, login.go and stream.go have the interceptors, and call.go links
 // those to the balancer. spares.go keeps the auth token valid on the other members, and token.go that of a stream.
 package member
 

@@ -126,6 +126,7 @@ func (s *selector) restart() {
 // supervise compares the member of st with the others whenever it is suspected, until the client moves or
 // ctx ends.
 func (s *selector) supervise(ctx context.Context, st *stay, others []member) {
+	var patientUntil time.Time
 	for ctx.Err() == nil {
 		select {
 		case <-st.suspected:
@@ -133,8 +134,12 @@ func (s *selector) supervise(ctx context.Context, st *stay, others []member) {
 			return
 		}
 
+		var patience time.Duration
+		if time.Now().Before(patientUntil) {
+			patience = st.patience.get()
+		}
 		failure, slow, began := st.failure.Load(), st.stalledAfter()/4, time.Now()
-		if to, ok := s.probe.quickerThan(ctx, st.conn, others); ok && s.move(ctx, to, true) {
+		if to, ok := s.probe.quickerThan(ctx, st.conn, others, patience); ok && s.move(ctx, to, true) {
 			return
 		}
 		took := time.Since(began)
@@ -151,19 +156,27 @@ func (s *selector) supervise(ctx context.Context, st *stay, others []member) {
 		}
 
 		st.failure.CompareAndSwap(failure, nil) // only now, or the next supervisor would miss it
-		s.rest(ctx, st, took)
+		st.patience.noteProbe(took)
+		probedAll := took > max(patience, headStart)
+		if probedAll {
+			patientUntil = time.Now().Add(retry.Jitter(patienceLasts * st.patience.get()))
+		}
+		s.rest(ctx, st, took, probedAll)
 	}
 }
 
 // rest waits after a comparison that took the given time and changed nothing.
-func (s *selector) rest(ctx context.Context, st *stay, took time.Duration) {
+func (s *selector) rest(ctx context.Context, st *stay, took time.Duration, probedAll bool) {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, min(max(4*took, minRest), maxRest))
 	defer cancel()
-	if took > headStart { // the probe may have waited for an election
+
+	if probedAll { // the probes may have waited for an election, which is no reason for patience
 		s.readHeader(ctx, st.conn)
+		st.patience.noteResponse(time.Since(began))
 	}
-	for ctx.Err() == nil && time.Since(began) < max(4*time.Duration(st.usual.Load()), minRest) {
+
+	for ctx.Err() == nil && time.Since(began) < max(4*st.latency(), minRest) {
 		retry.Sleep(ctx, minRest)
 	}
 }
@@ -173,7 +186,7 @@ func (s *selector) rest(ctx context.Context, st *stay, took time.Duration) {
 func (s *selector) tryAnother(ctx context.Context, others []member, timeout time.Duration) bool {
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	to, ok := s.probe.quickest(limited, notAvoided(others))
+	to, ok := s.probe.quickest(limited, notAvoided(others), probesInARow)
 	return ok && s.move(ctx, to, false)
 }
 

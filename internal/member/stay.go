@@ -30,6 +30,8 @@ type stay struct {
 	slowUntil atomic.Pointer[time.Time] // when the last slow probe ended
 	memberID  atomic.Uint64             // 0 before the first response
 	usual     atomic.Int64              // a moving average of the latency, which may miss a concurrent sample
+	gaveUp    atomic.Bool               // the request that ended last was canceled or has timed out
+	patience  patience
 }
 
 func newStay(conn balancer.SubConn) *stay {
@@ -41,6 +43,15 @@ func (st *stay) overdueAfter() time.Duration {
 }
 
 func (st *stay) stalledAfter() time.Duration { return minStalled + 4*time.Duration(st.usual.Load()) }
+
+// latency estimates how long the member takes at present.
+func (st *stay) latency() time.Duration {
+	usual := time.Duration(st.usual.Load())
+	if st.gaveUp.Load() { // the average knows nothing of such requests, but the probes do
+		return max(usual, st.patience.get()/2)
+	}
+	return usual
+}
 
 // suspect has the members compared.
 func (st *stay) suspect() {
@@ -110,9 +121,21 @@ func (p *pending) stop() (overdue bool) {
 	return !p.overdue.Stop()
 }
 
+// noteLatency tells the stay how long the response has taken, even if it is a refusal.
+func (p *pending) noteLatency(err error) {
+	code := status.Code(err)
+	gaveUp := code == codes.Canceled || code == codes.DeadlineExceeded
+	p.stay.gaveUp.Store(gaveUp)
+	if !gaveUp {
+		p.stay.patience.noteResponse(time.Since(p.sent))
+	}
+}
+
 // end records the result of the request.
 func (p *pending) end(err error) {
 	st, overdue := p.stay, p.stop()
+	p.noteLatency(err)
+
 	switch {
 	case err == nil:
 		st.usual.Store((7*st.usual.Load() + int64(time.Since(p.sent))) / 8)

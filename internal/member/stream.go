@@ -125,6 +125,7 @@ func (s *stream) received(err error) {
 	defer s.mu.Unlock()
 	if s.pending != nil {
 		s.pending.stop()
+		s.pending.noteLatency(err)
 	}
 	if s.abandon != nil {
 		s.abandon.Stop()
