@@ -41,6 +41,7 @@ func TestLostSession_LoopDoesNotSpin(t *testing.T) {
 		}
 
 		ctx := t.Context()
+		loop("DoubleBarrier", func() error { return concurrency.NewDoubleBarrier(l.session, l.name, 2).Enter(ctx) })
 		for _, k := range handleKinds {
 			handle := func() holder { return k.handle(l.session, l.name) }
 			loop(k.name, func() error { return handle().take(ctx) })
