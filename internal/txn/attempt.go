@@ -44,6 +44,7 @@ type retryState struct {
 	batch, page int
 
 	contender           *contender
+	lostReads           *cache        // of a commit that has conflicted, until the next bid; nil outside a queue
 	attempts, conflicts int           // so far
 	blocked             time.Duration // by Retry, before the next attempt
 }

@@ -154,11 +154,13 @@ func (a *Attempt) conflict(resp *v3.TxnResponse, rereadings []query, sent time.T
 		for i, answer := range ranges(answers) {
 			a.known.add(rereadings[i], resp.Header.Revision, answer)
 		}
-		changed := differences(&a.reads, &a.known)
-		contended = slices.DeleteFunc(contended, func(iv Interval) bool {
-			return !slices.ContainsFunc(changed, func(key string) bool { return key == iv.begin || iv.contains(key) })
-		})
+		contended = affected(contended, differences(&a.reads, &a.known))
 	}
+
 	a.contender.conflicted(contended, a.snapshot, sent)
+	if a.contender.queue != nil {
+		reads := a.reads // a pointer to the field would keep the whole attempt
+		a.lostReads = &reads
+	}
 	return errConflict
 }

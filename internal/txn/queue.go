@@ -93,6 +93,16 @@ func (q *queue) hasRoomFor(c *contender) bool {
 	return !slices.ContainsFunc(q.holders, func(holder *contender) bool { return q.excludes(holder, c) })
 }
 
+// mustMakeWay reports whether c has to give up its turn after a conflict. If the next waiter has earned the key for
+// itself, all waiters are held up until the present turns have ended, and c may go on losing for ever.
+func (q *queue) mustMakeWay(c *contender) bool {
+	next := q.successor()
+	if next == nil || c.goesAlone() {
+		return false
+	}
+	return next.soloAttempts > 0
+}
+
 // turns returns how many contenders may have a turn at once.
 func (q *queue) turns() int {
 	if q.unanswered > 0 {

@@ -17,6 +17,7 @@ import (
 func (a *Attempt) awaitTurn() error {
 	begin := time.Now()
 	turn := a.contender.acquire(a.options.Ctx, a.bid())
+	a.lostReads = nil
 	a.report.Paused += time.Since(begin)
 
 	switch {
@@ -39,7 +40,7 @@ const fewAttempts = 32
 
 func (a *Attempt) bid() bid {
 	limit := a.options.MaxConflicts
-	return bid{
+	b := bid{
 		contended: a.contended(),
 		began:     a.began,
 		reading:   a.report.Reading,
@@ -47,6 +48,13 @@ func (a *Attempt) bid() bid {
 		limited:   limit > 0 && limit-a.conflicts <= fewAttempts,
 		readSet:   a.readSet(),
 	}
+
+	// The response to the commit would tell sooner what has changed, but it has no values at RepeatableReads.
+	if a.lostReads != nil {
+		b.lost = true
+		b.changed = affected(b.contended, differences(a.lostReads, &a.reads))
+	}
+	return b
 }
 
 // readSet names the keys that the attempt has read, if all of them will be in its [Attempt.result].
@@ -98,6 +106,13 @@ func (a *Attempt) contended() (ivs []Interval) {
 		}
 	}
 	return slices.Compact(ivs)
+}
+
+// affected returns the intervals that have one of the keys.
+func affected(ivs []Interval, keys []string) []Interval {
+	return slices.DeleteFunc(slices.Clone(ivs), func(iv Interval) bool {
+		return !slices.ContainsFunc(keys, func(key string) bool { return key == iv.begin || iv.contains(key) })
+	})
 }
 
 // outdatedBy reports whether a newer state of the store shows that something has changed since it was read.
