@@ -4,14 +4,16 @@ import (
 	"flag"
 	"fmt"
 	"runtime/debug"
+	"slices"
 	"testing"
+	"time"
 
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 	"example.com/etcd/concurrency/internal/tests/library"
 )
 
 var (
-	all  = flag.Bool("all", false, "play all rows instead of the sample")
+	all  = flag.Bool("all", false, "play all rows and mixes instead of the sample")
 	seed = flag.Uint64("seed", 1, "of the arrivals, the network and the combinations")
 )
 
@@ -19,16 +21,18 @@ func TestRows(t *testing.T) {
 	percent := debug.SetGCPercent(400)
 	t.Cleanup(func() { debug.SetGCPercent(percent) })
 
-	rows := sample
+	played := unmixed("sample,", sample)
 	if *all {
-		rows = allRows(*seed)
+		played = slices.Concat(played, unmixed("", otherRows(*seed)), mixes)
 	}
-	for _, r := range rows {
-		t.Run(r.String(), func(t *testing.T) {
+	for _, m := range played {
+		t.Run(m.name, func(t *testing.T) {
 			t.Parallel()
-			upstream, here := play(t, r)
-			report(t, r, upstream, here)
-			judge(t, r, upstream, here)
+			upstream, here := play(t, m)
+			for kind, r := range m.kinds {
+				report(t, r, upstream[kind], here[kind])
+				judge(t, r, upstream[kind], here[kind])
+			}
 		})
 	}
 }
@@ -49,29 +53,38 @@ func (o *outcome) addShare(play outcome) {
 	o.settled += play.settled / steadyPlays
 }
 
-func play(t *testing.T, r row) (upstream, here result) {
+// play returns the results of each kind.
+func play(t *testing.T, m mix) (upstream, here []result) {
+	kinds := len(m.kinds)
+	upstream, here = make([]result, kinds), make([]result, kinds)
 	virtual.Run(t, virtual.Options{Seed: *seed}, func(b *virtual.Bubble) {
-		upstream.loop = newService(b, r, library.Upstream, "loop").loop()
-		here.loop = newService(b, r, library.Here, "loop").loop()
+		compare := func(name string, load func(kind int, s *service, r *result)) {
+			m.run(b, library.Upstream, name, func(kind int, s *service) { load(kind, s, &upstream[kind]) })
+			m.run(b, library.Here, name, func(kind int, s *service) { load(kind, s, &here[kind]) })
+		}
 
-		upstream.burst = newService(b, r, library.Upstream, "burst").burst()
-		here.burst = newService(b, r, library.Here, "burst").burst()
+		compare("loop", func(_ int, s *service, r *result) { r.loop = s.loop(kinds) })
+		compare("burst", func(_ int, s *service, r *result) { r.burst = s.burst() })
 
 		// The arrivals follow from what upstream can take. A caller allows the time of 24 commits, and its own.
-		capacity := upstream.loop.perSecond
-		alone := newService(b, r, library.Upstream, "alone").share(8, 1).slowest
-		timeout := alone + seconds(24/capacity)
+		capacity := make([]float64, kinds)
+		timeout := make([]time.Duration, kinds)
+		m.run(b, library.Upstream, "alone", func(kind int, s *service) {
+			capacity[kind] = upstream[kind].loop.perSecond
+			timeout[kind] = s.alone() + seconds(24/capacity[kind])
+		})
 
 		for play := range steadyPlays {
 			name := fmt.Sprint("steady", play)
-			steady := arrivals{name: name, burst: 20, perSecond: 0.7 * capacity, timeout: timeout}
-			upstream.steady.addShare(newService(b, r, library.Upstream, name).serve(steady))
-			here.steady.addShare(newService(b, r, library.Here, name).serve(steady))
+			compare(name, func(kind int, s *service, r *result) {
+				steady := arrivals{name: name, burst: 20, perSecond: 0.7 * capacity[kind], timeout: timeout[kind]}
+				r.steady.addShare(s.serve(steady))
+			})
 		}
 
-		overload := arrivals{name: "arrivals", perSecond: 1.5 * capacity, timeout: timeout}
-		upstream.overload = newService(b, r, library.Upstream, "overload").serve(overload)
-		here.overload = newService(b, r, library.Here, "overload").serve(overload)
+		compare("overload", func(kind int, s *service, r *result) {
+			r.overload = s.serve(arrivals{name: "arrivals", perSecond: 1.5 * capacity[kind], timeout: timeout[kind]})
+		})
 	})
 	return upstream, here
 }

@@ -18,21 +18,25 @@ const (
 // A pace is how a service got through transactions without a deadline.
 type pace struct {
 	perSecond float64
-	requests  float64       // for each transaction
+	requests  float64       // of the whole mix, for each transaction
 	slowest   time.Duration // of the transactions
 }
 
-// loop lets each goroutine of the row run one transaction after the other.
-func (s *service) loop() pace { return s.share(loopSize, s.goroutines) }
+// loop lets each goroutine of the row run one transaction after the other. The kinds of a mix count them together,
+// so that a kind that starves can't catch up when the others are through.
+func (s *service) loop(kinds int) pace { return s.share(kinds*loopSize, s.goroutines, &s.looped) }
 
 // burst starts all transactions at once.
-func (s *service) burst() pace { return s.share(burstSize, burstSize) }
+func (s *service) burst() pace { return s.share(burstSize, burstSize, new(atomic.Int64)) }
 
-// share lets goroutines share n transactions, and waits for all.
-func (s *service) share(n, goroutines int) pace {
+// alone returns how long a transaction takes if no other of its kind runs.
+func (s *service) alone() time.Duration { return s.share(8, 1, new(atomic.Int64)).slowest }
+
+// share lets goroutines run transactions until n have started, and waits for all.
+func (s *service) share(n, goroutines int, started *atomic.Int64) pace {
 	begin := time.Now()
 	took := make([]time.Duration, n)
-	var started atomic.Int64
+	var committed atomic.Int64
 	var running sync.WaitGroup
 	for caller := range goroutines {
 		time.Sleep(time.Microsecond) // in virtual time, this fixes their order
@@ -44,6 +48,7 @@ func (s *service) share(n, goroutines int) pace {
 				}
 				called := time.Now()
 				s.transact(context.Background(), caller, number)
+				committed.Add(1)
 				took[number] = time.Since(called)
 			}
 		})
@@ -51,7 +56,7 @@ func (s *service) share(n, goroutines int) pace {
 	running.Wait()
 
 	return pace{
-		perSecond: float64(n) / time.Since(begin).Seconds(),
+		perSecond: float64(committed.Load()) / time.Since(begin).Seconds(),
 		requests:  float64(s.requests.Load()) / float64(n),
 		slowest:   slices.Max(took),
 	}

@@ -38,6 +38,12 @@ const (
 	quota     sharedKeys = "quota"     // one of four tenants, and their total
 	smallBank sharedKeys = "bank5"     // two of 5 accounts
 	largeBank sharedKeys = "bank50"    // two of 50
+
+	// These are for mixes.
+	price   sharedKeys = "price"   // another counter
+	both    sharedKeys = "both"    // the counter and the price, in either order
+	priced  sharedKeys = "priced"  // the counter, and the price, which it only reads
+	pricing sharedKeys = "pricing" // the counter, and the price, which it only writes
 )
 
 // order says whether the shared keys come before or after the own keys and the work.
@@ -148,8 +154,9 @@ var chosen = []row{
 // combinations is the number of rows that are drawn, for the shapes that nobody has thought of.
 const combinations = 24
 
-func allRows(seed uint64) []row {
-	rows := slices.Concat(sample, chosen)
+// otherRows returns all rows but the sample.
+func otherRows(seed uint64) []row {
+	rows := slices.Clone(chosen)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	for range combinations {
 		rows = append(rows, row{

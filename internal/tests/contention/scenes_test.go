@@ -43,6 +43,32 @@ func TestQuickTransactionsLetASlowerOneCommit(t *testing.T) {
 	}
 }
 
+// Others with few attempts can't race, so they depend on the losers to leave the queue.
+func TestLosersOverAnotherKeyLetOthersCommit(t *testing.T) {
+	for _, l := range []concurrency.Isolation{concurrency.SerializableSnapshot, concurrency.RepeatableReads} {
+		m := mix{
+			kinds:  []row{with()},
+			losers: losers{row: with(keys(priced), goroutines(2), level(l)), over: price, every: 8 * ms},
+		}
+		virtual.Run(t, virtual.Options{Seed: *seed}, func(b *virtual.Bubble) {
+			m.run(b, library.Here, "limited", func(_ int, s *service) {
+				// A conflict over the counter draws the losers into its queue.
+				s.transact(context.Background(), 0, 0)
+				time.Sleep(3 * s.roundTrip)
+
+				took := atOnce(burstSize, func(number int) {
+					_, err := concurrency.NewSTM(s.conns[0], func(stm concurrency.STM) error {
+						s.apply(stm, number)
+						return nil
+					}, concurrency.WithMaxAttempts(10))
+					assert.NoError(b.T(), err)
+				})
+				assert.Less(b.T(), took, 2*burstSize*s.roundTrip, levelNames[l])
+			})
+		})
+	}
+}
+
 // waitFarFrom is waitBeside for the same transaction in a process that is a third farther from the server.
 func waitFarFrom(busy *service) time.Duration {
 	farther := busy.row

@@ -20,16 +20,22 @@ import (
 // A service runs the transactions of a row with one library.
 type service struct {
 	row
-	bubble   *virtual.Bubble
-	library  library.Library
-	prefix   string // of its keys
-	conns    []*clientv3.Client
+	bubble  *virtual.Bubble
+	library library.Library
+	prefix  string // of its keys
+	conns   []*clientv3.Client
+	*counts
+}
+
+// counts are shared by the services of a mix.
+type counts struct {
 	requests atomic.Int64
+	looped   atomic.Int64 // transactions that [service.loop] has started
 }
 
 // newService returns a service whose clients and keys have not been used yet.
 func newService(b *virtual.Bubble, r row, lib library.Library, name string) *service {
-	s := &service{row: r, bubble: b, library: lib, prefix: lib.Name + "/" + name + "/"}
+	s := &service{row: r, bubble: b, library: lib, prefix: lib.Name + "/" + name + "/", counts: new(counts)}
 	jitter := r.roundTrip * time.Duration(r.jitter) / 100
 	for i := range r.clients {
 		client, network := b.Client(fmt.Sprint(s.prefix, i), grpc.WithChainUnaryInterceptor(s.intercept))
@@ -44,6 +50,13 @@ func newService(b *virtual.Bubble, r row, lib library.Library, name string) *ser
 		time.Sleep(time.Second)
 	}
 	return s
+}
+
+// beside returns a service that runs the transactions of r on the clients and keys of s.
+func (s *service) beside(r row) *service {
+	other := *s
+	other.row = r
+	return &other
 }
 
 // numberKey is the key of a transaction's number in its context.
@@ -116,6 +129,18 @@ func (s *service) updateShared(stm library.STM, rng *rand.Rand) {
 		twoOf(5)
 	case largeBank:
 		twoOf(50)
+	case price:
+		s.increment(stm, "price")
+	case both:
+		for _, i := range rng.Perm(2) {
+			s.increment(stm, []string{"counter", "price"}[i])
+		}
+	case priced:
+		stm.Get(s.prefix + "price")
+		s.increment(stm, "counter")
+	case pricing:
+		s.increment(stm, "counter")
+		stm.Put(s.prefix+"price", "1")
 	}
 }
 
