@@ -37,28 +37,30 @@ func (p participant) isOfLease(t Ticket) bool {
 }
 
 // isLookalike reports whether a ticket that seems to be inherited may have another lease. With the lease 1, the key
-// of a MultiMutex in "jobs" looks like that of a Mutex "jobs/1". Reads of a queue don't show leases, so it reads
-// the key, and after an error leaves the doubt to the next call.
-func (p participant) isLookalike(ctx context.Context, t Ticket) bool {
+// of a MultiMutex in "jobs" looks like that of a Mutex "jobs/1". Reads of a queue don't show leases, so it reads the key.
+func (p participant) isLookalike(ctx context.Context, t Ticket) (bool, error) {
 	below := func(prefix string) bool { return strings.HasPrefix(t.Key, prefix+p.session.hexID+"/") }
 	if t.Rev > p.lease().AdoptedAt() || !slices.ContainsFunc(p.prefixes(), below) {
-		return false
+		return false, nil
 	}
+
 	// The keys of one MultiMutex have the same revision and suffix, so one read serves for all.
 	multi := Ticket{t.Key[strings.LastIndexByte(t.Key, '/'):], t.Rev}
 	if known := p.table().inherited.Load(); known != nil && *known == multi {
-		return false
+		return false, nil
 	}
+
 	resp, err := lease.Do(ctx, p.lease(), func(ctx context.Context) (*v3.GetResponse, error) {
 		return p.lease().Conn().KV().Get(ctx, t.Key)
 	})
-	if err != nil || len(resp.Kvs) > 0 && resp.Kvs[0].Lease != int64(p.session.id) {
-		return true
+	if err != nil || len(resp.Kvs) == 0 {
+		return false, err
 	}
-	if len(resp.Kvs) > 0 {
-		p.table().inherited.Store(&multi)
+	if resp.Kvs[0].Lease != int64(p.session.id) {
+		return true, nil
 	}
-	return false
+	p.table().inherited.Store(&multi)
+	return false, nil
 }
 
 // leaseRanges returns the ranges that contain all keys of the lease in the participant's queues.
@@ -75,33 +77,54 @@ func (p participant) leaseRanges() (ranges []keyRange) {
 
 // judge returns the verdict on a ticket that was seen in the queue. It is keep for those of others, for
 // those that another client of the process uses, and for the participant's own keys, which are left to its join.
-func (p participant) judge(ctx context.Context, t Ticket) (decider participant, v verdict) {
+// It is keep after an error too.
+func (p participant) judge(ctx context.Context, t Ticket) (decider participant, v verdict, err error) {
 	decider, ok := p.creatorOrHeir(t)
-	if ok && !slices.Contains(p.ownKeys(), t.Key) && !p.table().usedByPeer(t.Key) && !p.isLookalike(ctx, t) {
-		decider.session.updateKey(t.Key, func(k *sharedKey) { v = k.seenInQueue(t.Rev) })
+	if !ok {
+		return decider, keep, nil
 	}
-	return decider, v
+	if slices.Contains(p.ownKeys(), t.Key) || p.table().usedByPeer(t.Key) {
+		return decider, keep, nil
+	}
+	lookalike, err := p.isLookalike(ctx, t)
+	if err != nil || lookalike {
+		return decider, keep, err
+	}
+
+	decider.session.updateKey(t.Key, func(k *sharedKey) { v = k.seenInQueue(t.Rev) })
+	return decider, v, nil
 }
 
 // cleanUpLeftovers deletes the leftovers among the tickets in the background. It returns one cleanup
 // for each leftover, so an empty result means that there were none.
-func (p participant) cleanUpLeftovers(ctx context.Context, tickets []Ticket) (all cleanups) {
+func (p participant) cleanUpLeftovers(ctx context.Context, tickets []Ticket) cleanups {
+	all, _ := p.tryCleanUpLeftovers(ctx, tickets) // what blocks a call is also judged by its join or its planned search
+	return all
+}
+
+// tryCleanUpLeftovers is like cleanUpLeftovers, but also reports whether a read has failed.
+func (p participant) tryCleanUpLeftovers(ctx context.Context, tickets []Ticket) (all cleanups, failed bool) {
 	for _, t := range tickets {
-		switch decider, v := p.judge(ctx, t); v {
+		decider, v, err := p.judge(ctx, t)
+		failed = failed || err != nil
+		switch v {
 		case mustDelete:
 			all = append(all, decider.cleanUp(t))
 		case beingDeleted:
 			all = append(all, nil)
 		}
 	}
-	return all
+	return all, failed
 }
 
 // deleteLeftovers deletes the leftovers among the tickets, and reports whether there were any. It waits
 // only for the first, because the others are deleted at the same time.
 func (p participant) deleteLeftovers(ctx context.Context, tickets []Ticket) (deleted bool, err error) {
 	for i, t := range tickets {
-		decider, v := p.judge(ctx, t)
+		decider, v, err := p.judge(ctx, t)
+		if err != nil {
+			return false, err // or the call could wait for good behind a key of its own lease
+		}
 		if v == keep {
 			continue
 		}

@@ -13,7 +13,7 @@ import (
 // search reads all our keys in the participant's queues, and deletes the leftovers among them in the
 // background. A call needs it if it may not have seen them, because it reads only a part of a long queue.
 func (p participant) search(ctx context.Context) cleanups {
-	all, _ := p.trySearch(ctx) // a call that is blocked all the same plans another search
+	all, _ := p.trySearch(ctx) // a call that waits behind keys that it has not seen plans another search
 	return all
 }
 
@@ -29,8 +29,11 @@ func (p participant) trySearch(ctx context.Context) (all cleanups, failed bool) 
 	// A server limits the operations in a request. It has accepted the join, which has two for each queue.
 	for some := range slices.Chunk(ranges, max(3, 2*len(p.prefixes()))) {
 		read, _, err := p.session.read(ctx, some, 0)
-		failed = failed || err != nil
-		all = append(all, p.cleanUpLeftovers(ctx, ticketsOf(slices.Concat(read...)))...)
+		found, unjudged := p.tryCleanUpLeftovers(ctx, ticketsOf(slices.Concat(read...)))
+		all = append(all, found...)
+		if err != nil || unjudged {
+			failed = true
+		}
 	}
 	return all, failed
 }

@@ -9,9 +9,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -101,5 +103,23 @@ func TestInheritedKeys_InUseAreKept(t *testing.T) {
 		require.NotEmpty(t, permit.Key())
 		require.NoError(t, permit.Release(ctx))
 		require.NoError(t, both.Unlock(ctx))
+	})
+}
+
+// Only a read shows whether a key like that of a MultiMutex belongs to the lease.
+func TestInheritedKeys_RefusedReadFailsTheCall(t *testing.T) {
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		id := granted(t, l.outside, 60)
+		inherited := l.name + "/" + strconv.FormatInt(int64(id), 16) + "/suffix"
+		_, err := l.outside.Put(t.Context(), inherited, "", clientv3.WithLease(id))
+		require.NoError(t, err)
+		m := concurrency.NewMutex(session(t, l.client, concurrency.WithLease(id)), l.name)
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+
+		l.faults.Refuse(fault.Get, 100, codes.ResourceExhausted, "rate limit")
+		require.ErrorContains(t, m.Lock(ctx), "rate limit")
+		l.faults.Clear()
+		require.NoError(t, m.Lock(ctx))
 	})
 }
