@@ -110,7 +110,7 @@ func (w *lossWatcher) giveUp(refusal error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	w.ctx.Cancel(refusal)
-	if w.ref != nil { // other holders of the ticket find out for themselves
+	if w.ref != nil { // other refs find out for themselves, but handles that share this one are one hold to a trace
 		w.ref.current().trace.Lost(refusal)
 	}
 }
