@@ -100,7 +100,9 @@ func (q *queue) mustMakeWay(c *contender) bool {
 	if next == nil || c.goesAlone() {
 		return false
 	}
-	return next.soloAttempts > 0
+
+	// One that also wants the key of another queue can only win in a gap there, which it would miss as a waiter.
+	return next.soloAttempts > 0 && !c.wantsAnotherQueue()
 }
 
 // turns returns how many contenders may have a turn at once.
