@@ -18,7 +18,21 @@ func (c *cluster) beginSlowSpell(client *clientv3.Client, latency time.Duration)
 	return inUse
 }
 
-func TestSlowSpell_OnlyTheMemberInUseIsProbedAgain(t *testing.T) {
+// probedMembers returns how many members are probed because of one read that takes a second.
+func (c *cluster) probedMembers(client *clientv3.Client) (n int) {
+	c.forget()
+	c.setAll(slow(time.Second))
+	within(c.t, time.Second+moveTime, get(client))
+
+	for _, m := range c.members {
+		if m.count("probe") > 0 {
+			n++
+		}
+	}
+	return n
+}
+
+func TestSlowSpell_OnlyOneOtherMemberIsProbedAgain(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
 		client := c.client()
 		m := c.beginSlowSpell(client, time.Second)
@@ -26,31 +40,26 @@ func TestSlowSpell_OnlyTheMemberInUseIsProbedAgain(t *testing.T) {
 		c.forget()
 		load(t, 50, 100*time.Millisecond, 500*time.Millisecond, get(client))
 		require.Equal(t, 2, m.count("probe"))
-		require.Equal(t, 2, c.count("probe"))
+		require.Equal(t, 4, c.count("probe"))
 	})
 }
 
 func TestSlowSpell_BadMemberIsLeft(t *testing.T) {
+	const overdue = 500 * time.Millisecond
 	for name, test := range map[string]struct {
-		latency       time.Duration
-		quickResponse bool // between the spell and the fault
-		fault         fault
-		delay         time.Duration
+		fault fault
+		delay time.Duration
 	}{
-		"Frozen":              {latency: time.Second, fault: frozen, delay: 2500 * time.Millisecond},
-		"FrozenAndVerySlow":   {latency: 4 * time.Second, fault: frozen, delay: 4500 * time.Millisecond},
-		"AfterAQuickResponse": {latency: time.Second, quickResponse: true, fault: frozen, delay: 500 * time.Millisecond},
-		"Refuses":             {latency: time.Second, fault: refusing(rpctypes.ErrGRPCNoLeader)},
+		"Frozen":    {fault: frozen, delay: overdue},
+		"StaysSlow": {fault: slow(2 * time.Second), delay: overdue},
+		"Refuses":   {fault: refusing(rpctypes.ErrGRPCNoLeader)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inVirtualTime(t, func(t *testing.T, c *cluster) {
 				client := c.client()
-				bad := c.beginSlowSpell(client, test.latency)
-				c.setAll(nil)
-				if test.quickResponse {
-					within(t, moveTime, get(client))
-				}
+				bad := c.beginSlowSpell(client, 2*time.Second)
 
+				c.setAll(nil)
 				bad.set(test.fault)
 				within(t, test.delay+moveTime, get(client))
 			})
@@ -58,27 +67,24 @@ func TestSlowSpell_BadMemberIsLeft(t *testing.T) {
 	}
 }
 
-func TestSlowSpell_MemberThatStaysSlowIsLeft(t *testing.T) {
+func TestSlowSpell_EndsWithAQuickResponse(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
 		client := c.client()
-		bad := c.beginSlowSpell(client, time.Second)
-		for _, m := range c.except(bad) {
-			m.set(nil)
-		}
+		c.beginSlowSpell(client, time.Second)
 
-		require.Zero(t, load(t, 22, time.Second, 2*time.Second, get(client)))
-		require.NotSame(t, bad, c.inUse(client))
+		c.setAll(nil)
+		within(t, moveTime, get(client))
+		require.Equal(t, 3, c.probedMembers(client))
 	})
 }
 
 func TestSlowSpell_ElectionIsNone(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
 		client := c.client()
-		bad := c.inUse(client)
+		c.inUse(client)
+
 		c.elect(2 * time.Second)
 		require.Equal(t, 1, load(t, 1, 3*time.Second, time.Second, get(client)))
-
-		bad.set(frozen)
-		within(t, moveTime, get(client))
+		require.Equal(t, 3, c.probedMembers(client))
 	})
 }

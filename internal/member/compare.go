@@ -37,25 +37,29 @@ func (p prober) quickerThan(ctx context.Context, current balancer.SubConn, other
 		cancel()
 	})
 
-	if patience > headStart {
-		// Two probes would have fitted into that time, so a frozen member of a slow cluster is left no later.
-		retry.Sleep(ctx, patience)
-		return p.quickest(ctx, others, probesInARow-2)
-	}
 	retry.Sleep(ctx, headStart)
-	return p.quickest(ctx, others, probesInARow)
+	return p.quickest(ctx, others, patience)
 }
 
 // quickest returns the first member that has answered its probes and waited for its margin. It reports
-// false if there are no members, or when ctx ends.
-func (p prober) quickest(ctx context.Context, members []member, probes int) (member, bool) {
+// false if there are no members, or when ctx ends. All members but one are probed only after the delay.
+func (p prober) quickest(ctx context.Context, members []member, delay time.Duration) (member, bool) {
+	if len(members) == 0 {
+		return member{}, false
+	}
+	first := anyOf(members)
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	finished := make(chan member, len(members))
 	var probing sync.WaitGroup
 	for _, m := range members {
 		probing.Go(func() {
-			p.await(ctx, m.conn, probes)
+			if m != first {
+				retry.Sleep(ctx, delay)
+			}
+			p.await(ctx, m.conn, probesInARow)
+
 			wait := margin
 			if m.avoided() {
 				wait = avoidedMargin

@@ -45,7 +45,7 @@ func TestQuickerThan(t *testing.T) {
 		"AllSlow":              {current: 2500 * ms, other: 1000 * ms, within: 2500 * ms},
 		"FrozenInASlowCluster": {current: never, other: 2000 * ms, moves: true, within: 6100 * ms},
 		"FrozenWithPatience":   {current: never, other: 2000 * ms, patience: 4000 * ms, moves: true, within: 6100 * ms},
-		"WithinThePatience":    {current: 1900 * ms, other: ms, patience: 2000 * ms, within: 1900 * ms},
+		"SlowWithPatience":     {current: 1900 * ms, other: ms, patience: 2000 * ms, moves: true, within: 75 * ms},
 		"OtherRefuses":         {current: 3000 * ms, other: ms, otherUpAfter: never, within: 3000 * ms},
 		"OtherRecovers":        {current: never, other: ms, otherUpAfter: 2000 * ms, moves: true, within: 2600 * ms},
 		"SlowAndOtherAvoided":  {current: 200 * ms, other: ms, avoided: true, within: 200 * ms},
@@ -66,12 +66,23 @@ func TestQuickerThan(t *testing.T) {
 	}
 }
 
+func TestQuickerThan_ProbesAllMembersAfterThePatience(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began, frozen := time.Now(), &timedConn{latency: time.Hour}
+		quick := member{conn: &timedConn{latency: ms}, left: began} // avoided, so it is not the first
+
+		to, _ := prober(timedProbe).quickerThan(t.Context(), frozen, []member{{conn: frozen}, quick}, time.Second)
+		require.Equal(t, quick, to)
+		require.WithinRange(t, time.Now(), began.Add(time.Second), began.Add(1500*ms))
+	})
+}
+
 func TestQuickest_SpreadsClientsOverEqualMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		members := []member{{conn: &timedConn{latency: ms}}, {conn: &timedConn{latency: 2 * ms}}}
 		chosen := map[member]bool{}
 		for range 100 {
-			m, _ := prober(timedProbe).quickest(t.Context(), members, probesInARow)
+			m, _ := prober(timedProbe).quickest(t.Context(), members, 0)
 			chosen[m] = true
 		}
 		require.Len(t, chosen, 2)

@@ -81,7 +81,7 @@ func TestPatience_FleetRecoversFromAnOverload(t *testing.T) {
 		fleet := newFleet(t, 400, paused, new(queueConn), new(queueConn))
 
 		paused.occupy(3 * time.Second)
-		require.NotZero(t, readFor(t, fleet, 25*time.Second))
+		require.NotZero(t, readFor(t, fleet, 35*time.Second))
 		require.Zero(t, readFor(t, fleet, 5*time.Second))
 	})
 }

@@ -126,7 +126,6 @@ func (s *selector) restart() {
 // supervise compares the member of st with the others whenever it is suspected, until the client moves or
 // ctx ends.
 func (s *selector) supervise(ctx context.Context, st *stay, others []member) {
-	var patientUntil time.Time
 	for ctx.Err() == nil {
 		select {
 		case <-st.suspected:
@@ -134,10 +133,7 @@ func (s *selector) supervise(ctx context.Context, st *stay, others []member) {
 			return
 		}
 
-		var patience time.Duration
-		if time.Now().Before(patientUntil) {
-			patience = st.patience.get()
-		}
+		patience := st.patience.get()
 		failure, slow, began := st.failure.Load(), st.stalledAfter()/4, time.Now()
 		if to, ok := s.probe.quickerThan(ctx, st.conn, others, patience); ok && s.move(ctx, to, true) {
 			return
@@ -157,21 +153,18 @@ func (s *selector) supervise(ctx context.Context, st *stay, others []member) {
 
 		st.failure.CompareAndSwap(failure, nil) // only now, or the next supervisor would miss it
 		st.patience.noteProbe(took)
-		probedAll := took > max(patience, headStart)
-		if probedAll {
-			patientUntil = time.Now().Add(retry.Jitter(patienceLasts * st.patience.get()))
-		}
-		s.rest(ctx, st, took, probedAll)
+		slowedDown := took > max(2*patience, headStart)
+		s.rest(ctx, st, took, slowedDown)
 	}
 }
 
 // rest waits after a comparison that took the given time and changed nothing.
-func (s *selector) rest(ctx context.Context, st *stay, took time.Duration, probedAll bool) {
+func (s *selector) rest(ctx context.Context, st *stay, took time.Duration, slowedDown bool) {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, min(max(4*took, minRest), maxRest))
 	defer cancel()
 
-	if probedAll { // the probes may have waited for an election, which is no reason for patience
+	if slowedDown { // the probes may have waited for an election, which is no reason for patience
 		s.readHeader(ctx, st.conn)
 		st.patience.noteResponse(time.Since(began))
 	}
@@ -186,7 +179,7 @@ func (s *selector) rest(ctx context.Context, st *stay, took time.Duration, probe
 func (s *selector) tryAnother(ctx context.Context, others []member, timeout time.Duration) bool {
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	to, ok := s.probe.quickest(limited, notAvoided(others), probesInARow)
+	to, ok := s.probe.quickest(limited, notAvoided(others), 0)
 	return ok && s.move(ctx, to, false)
 }
 

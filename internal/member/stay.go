@@ -48,7 +48,7 @@ func (st *stay) stalledAfter() time.Duration { return minStalled + 4*time.Durati
 func (st *stay) latency() time.Duration {
 	usual := time.Duration(st.usual.Load())
 	if st.gaveUp.Load() { // the average knows nothing of such requests, but the probes do
-		return max(usual, st.patience.get()/2)
+		return max(usual, st.patience.get())
 	}
 	return usual
 }
