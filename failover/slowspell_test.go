@@ -38,7 +38,7 @@ func TestSlowSpell_OnlyOneOtherMemberIsProbedAgain(t *testing.T) {
 		m := c.beginSlowSpell(client, time.Second)
 
 		c.forget()
-		load(t, 50, 100*time.Millisecond, 500*time.Millisecond, get(client))
+		load(t, 80, 100*time.Millisecond, 500*time.Millisecond, get(client))
 		require.Equal(t, 2, m.count("probe"))
 		require.Equal(t, 4, c.count("probe"))
 	})
@@ -65,6 +65,19 @@ func TestSlowSpell_BadMemberIsLeft(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestSlowSpell_EndsWithALateResponse(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client()
+		bad := c.beginSlowSpell(client, time.Second)
+		within(t, time.Second+moveTime, get(client))
+		time.Sleep(600 * time.Millisecond) // a second comparison has ended, and a long rest has begun
+
+		c.except(bad)[0].set(nil)
+		bad.set(frozen)
+		within(t, 2*time.Second, get(client))
+	})
 }
 
 func TestSlowSpell_EndsWithAQuickResponse(t *testing.T) {

@@ -26,8 +26,8 @@ const (
 type prober func(context.Context, balancer.SubConn) bool
 
 // quickerThan returns one of the others that is much quicker than current. It reports false as soon as
-// current has answered, or when ctx ends. The [patience] may be zero.
-func (p prober) quickerThan(ctx context.Context, current balancer.SubConn, others []member, patience time.Duration) (member, bool) {
+// current has answered, or when ctx ends.
+func (p prober) quickerThan(ctx context.Context, current balancer.SubConn, others []member, patience *patience) (member, bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	var probing sync.WaitGroup
 	defer probing.Wait()
@@ -42,8 +42,8 @@ func (p prober) quickerThan(ctx context.Context, current balancer.SubConn, other
 }
 
 // quickest returns the first member that has answered its probes and waited for its margin. It reports
-// false if there are no members, or when ctx ends. All members but one are probed only after the delay.
-func (p prober) quickest(ctx context.Context, members []member, delay time.Duration) (member, bool) {
+// false if there are no members, or when ctx ends. All members but one are probed only after the patience.
+func (p prober) quickest(ctx context.Context, members []member, patience *patience) (member, bool) {
 	if len(members) == 0 {
 		return member{}, false
 	}
@@ -56,7 +56,7 @@ func (p prober) quickest(ctx context.Context, members []member, delay time.Durat
 	for _, m := range members {
 		probing.Go(func() {
 			if m != first {
-				retry.Sleep(ctx, delay)
+				patience.wait(ctx, time.Now(), 1)
 			}
 			p.await(ctx, m.conn, probesInARow)
 

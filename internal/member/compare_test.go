@@ -30,6 +30,12 @@ func timedProbe(ctx context.Context, conn balancer.SubConn) bool {
 	return ctx.Err() == nil && !time.Now().Before(c.upAt)
 }
 
+func patienceOf(d time.Duration) *patience {
+	p := new(patience)
+	p.nanos.Store(int64(d))
+	return p
+}
+
 func TestQuickerThan(t *testing.T) {
 	for name, test := range map[string]struct {
 		current, other time.Duration
@@ -58,7 +64,7 @@ func TestQuickerThan(t *testing.T) {
 				if test.avoided {
 					other.left = began
 				}
-				_, moves := prober(timedProbe).quickerThan(t.Context(), &timedConn{latency: test.current}, []member{other}, test.patience)
+				_, moves := prober(timedProbe).quickerThan(t.Context(), &timedConn{latency: test.current}, []member{other}, patienceOf(test.patience))
 				require.Equal(t, test.moves, moves)
 				require.LessOrEqual(t, time.Since(began), test.within)
 			})
@@ -71,7 +77,7 @@ func TestQuickerThan_ProbesAllMembersAfterThePatience(t *testing.T) {
 		began, frozen := time.Now(), &timedConn{latency: time.Hour}
 		quick := member{conn: &timedConn{latency: ms}, left: began} // avoided, so it is not the first
 
-		to, _ := prober(timedProbe).quickerThan(t.Context(), frozen, []member{{conn: frozen}, quick}, time.Second)
+		to, _ := prober(timedProbe).quickerThan(t.Context(), frozen, []member{{conn: frozen}, quick}, patienceOf(time.Second))
 		require.Equal(t, quick, to)
 		require.WithinRange(t, time.Now(), began.Add(time.Second), began.Add(1500*ms))
 	})
@@ -82,7 +88,7 @@ func TestQuickest_SpreadsClientsOverEqualMembers(t *testing.T) {
 		members := []member{{conn: &timedConn{latency: ms}}, {conn: &timedConn{latency: 2 * ms}}}
 		chosen := map[member]bool{}
 		for range 100 {
-			m, _ := prober(timedProbe).quickest(t.Context(), members, 0)
+			m, _ := prober(timedProbe).quickest(t.Context(), members, new(patience))
 			chosen[m] = true
 		}
 		require.Len(t, chosen, 2)

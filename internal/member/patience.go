@@ -1,30 +1,49 @@
 package member
 
 import (
+	"context"
 	"sync/atomic"
 	"time"
+
+	"example.com/etcd/concurrency/internal/retry"
 )
 
-// maxPatience bounds how long patience can hide a quick member. Members that take longer are all probed.
-const maxPatience = 2 * time.Second
+// maxPatience bounds the patience, and each wait that follows from it.
+const maxPatience = 4 * time.Second
 
-// patience is how long the member in use may take for a probe before all others are probed, and not just one. The zero
+// patience is how long a response may take without being news, after a comparison has found all members slow. The zero
 // value is none.
 //
-// If all members are slow, a comparison costs up to eight requests and changes nothing. Those of many clients would keep an
-// overload up, because a canceled read costs a member 40 to 80% of what a completed one does. A long rest, or
-// sparing all the others, would hide a member that freezes meanwhile for long enough to lose a session.
+// Such a comparison costs up to eight requests and changes nothing. Those of many clients would keep an overload up,
+// because a canceled read costs a member 40 to 80% of what a completed one does. So a patient client rests for longer,
+// and at first probes only one other member.
+//
+// That must not hide a member that freezes meanwhile, or the client would lose its sessions. So the patience ends with the
+// first request that nearly uses it up. It also shrinks as soon as the member responds more quickly.
 type patience struct{ nanos atomic.Int64 }
 
 func (p *patience) get() time.Duration { return time.Duration(p.nanos.Load()) }
 
+func (p *patience) end() { p.nanos.Store(0) }
+
 // noteProbe records how long the member has taken in a comparison that changed nothing.
-func (p *patience) noteProbe(took time.Duration) { p.nanos.Store(int64(min(took, maxPatience))) }
+func (p *patience) noteProbe(took time.Duration) { p.nanos.Store(int64(min(2*took, maxPatience))) }
 
 // noteResponse shortens the patience if the member has become quicker. It may miss a concurrent response.
 func (p *patience) noteResponse(took time.Duration) {
-	// A probe may take twice as long, because some requests need no round trip to the leader.
-	if old, limit := p.nanos.Load(), int64(2*took); limit < old {
+	// The factor is larger than for a probe, because some requests need no round trip to the leader.
+	if old, limit := p.nanos.Load(), int64(4*took); limit < old {
 		p.nanos.CompareAndSwap(old, limit)
+	}
+}
+
+// wait returns when n times the patience has passed since began, or ctx ends. It notices if the patience shrinks meanwhile.
+func (p *patience) wait(ctx context.Context, began time.Time, n time.Duration) {
+	for ctx.Err() == nil {
+		left := min(n*p.get(), maxPatience) - time.Since(began)
+		if left <= 0 {
+			return
+		}
+		retry.Sleep(ctx, min(left, minRest))
 	}
 }

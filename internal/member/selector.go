@@ -15,7 +15,7 @@ import (
 
 const (
 	// After a comparison that changed nothing, the next one waits four times as long as it took, within
-	// these bounds. The wait ends early if responses have become quick again.
+	// these bounds. The wait ends early if responses have become quick again. [patience] can prolong it.
 	minRest, maxRest = 100 * time.Millisecond, 2 * time.Second
 	// avoidFor is how long the client is reluctant to return to a member that it has left.
 	avoidFor = time.Minute
@@ -133,9 +133,8 @@ func (s *selector) supervise(ctx context.Context, st *stay, others []member) {
 			return
 		}
 
-		patience := st.patience.get()
 		failure, slow, began := st.failure.Load(), st.stalledAfter()/4, time.Now()
-		if to, ok := s.probe.quickerThan(ctx, st.conn, others, patience); ok && s.move(ctx, to, true) {
+		if to, ok := s.probe.quickerThan(ctx, st.conn, others, &st.patience); ok && s.move(ctx, to, true) {
 			return
 		}
 		took := time.Since(began)
@@ -152,25 +151,29 @@ func (s *selector) supervise(ctx context.Context, st *stay, others []member) {
 		}
 
 		st.failure.CompareAndSwap(failure, nil) // only now, or the next supervisor would miss it
-		st.patience.noteProbe(took)
-		slowedDown := took > max(2*patience, headStart)
-		s.rest(ctx, st, took, slowedDown)
+		s.rest(ctx, st, took)
 	}
 }
 
 // rest waits after a comparison that took the given time and changed nothing.
-func (s *selector) rest(ctx context.Context, st *stay, took time.Duration, slowedDown bool) {
-	began := time.Now()
-	ctx, cancel := context.WithTimeout(ctx, min(max(4*took, minRest), maxRest))
-	defer cancel()
+func (s *selector) rest(ctx context.Context, st *stay, took time.Duration) {
+	slowedDown := took > max(st.patience.get(), headStart)
+	st.patience.noteProbe(took)
 
-	if slowedDown { // the probes may have waited for an election, which is no reason for patience
-		s.readHeader(ctx, st.conn)
+	began := time.Now()
+	limited, cancel := context.WithTimeout(ctx, min(max(4*took, minRest), maxRest))
+	defer cancel()
+	if slowedDown {
+		// The probes may have waited for an election, which is no reason for patience.
+		s.readHeader(limited, st.conn)
 		st.patience.noteResponse(time.Since(began))
+		st.patience.wait(limited, began, 4)
+	} else {
+		st.patience.wait(ctx, began, 4)
 	}
 
-	for ctx.Err() == nil && time.Since(began) < max(4*st.latency(), minRest) {
-		retry.Sleep(ctx, minRest)
+	for limited.Err() == nil && time.Since(began) < max(4*time.Duration(st.usual.Load()), minRest) {
+		retry.Sleep(limited, minRest)
 	}
 }
 
@@ -179,7 +182,7 @@ func (s *selector) rest(ctx context.Context, st *stay, took time.Duration, slowe
 func (s *selector) tryAnother(ctx context.Context, others []member, timeout time.Duration) bool {
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	to, ok := s.probe.quickest(limited, notAvoided(others), 0)
+	to, ok := s.probe.quickest(limited, notAvoided(others), new(patience))
 	return ok && s.move(ctx, to, false)
 }
 

@@ -30,7 +30,6 @@ type stay struct {
 	slowUntil atomic.Pointer[time.Time] // when the last slow probe ended
 	memberID  atomic.Uint64             // 0 before the first response
 	usual     atomic.Int64              // a moving average of the latency, which may miss a concurrent sample
-	gaveUp    atomic.Bool               // the request that ended last was canceled or has timed out
 	patience  patience
 }
 
@@ -43,15 +42,6 @@ func (st *stay) overdueAfter() time.Duration {
 }
 
 func (st *stay) stalledAfter() time.Duration { return minStalled + 4*time.Duration(st.usual.Load()) }
-
-// latency estimates how long the member takes at present.
-func (st *stay) latency() time.Duration {
-	usual := time.Duration(st.usual.Load())
-	if st.gaveUp.Load() { // the average knows nothing of such requests, but the probes do
-		return max(usual, st.patience.get())
-	}
-	return usual
-}
 
 // suspect has the members compared.
 func (st *stay) suspect() {
@@ -90,6 +80,7 @@ type pending struct {
 	stay             *stay
 	sent             time.Time
 	overdue, stalled *time.Timer // stalled may be nil
+	impatient        *time.Timer // nil without patience
 }
 
 // expect times the response to a request that is being sent. Unless a healthy member would respond promptly,
@@ -102,6 +93,10 @@ func (st *stay) expect(promptly bool) *pending {
 				st.failed(retry.ErrNoAnswer, p.sent)
 			}
 		})
+	}
+	if patience := st.patience.get(); patience > minOverdue {
+		// Somewhat early, because a late renewal leaves its session little time for the move.
+		p.impatient = time.AfterFunc(patience*3/4, st.patience.end)
 	}
 	return p
 }
@@ -118,6 +113,9 @@ func (p *pending) stop() (overdue bool) {
 	if p.stalled != nil {
 		p.stalled.Stop()
 	}
+	if p.impatient != nil {
+		p.impatient.Stop()
+	}
 	return !p.overdue.Stop()
 }
 
@@ -125,7 +123,6 @@ func (p *pending) stop() (overdue bool) {
 func (p *pending) noteLatency(err error) {
 	code := status.Code(err)
 	gaveUp := code == codes.Canceled || code == codes.DeadlineExceeded
-	p.stay.gaveUp.Store(gaveUp)
 	if !gaveUp {
 		p.stay.patience.noteResponse(time.Since(p.sent))
 	}

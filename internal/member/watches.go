@@ -146,7 +146,7 @@ func (s *selector) awaitGood(ctx context.Context, conn balancer.SubConn, recover
 func (s *selector) awaitBad(ctx context.Context, conn balancer.SubConn, recovered *atomic.Bool) {
 	for losses := 0; losses < maxLosses && ctx.Err() == nil; {
 		limited, cancel := context.WithTimeout(ctx, probeTimeout) // the client may move on meanwhile
-		_, lost := s.probe.quickerThan(limited, conn, []member{{conn: s.current.Load().conn}}, 0)
+		_, lost := s.probe.quickerThan(limited, conn, []member{{conn: s.current.Load().conn}}, new(patience))
 		recovered.Store(!lost && limited.Err() == nil)
 		cancel()
 		if lost {
