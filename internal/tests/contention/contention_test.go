@@ -30,8 +30,10 @@ func TestRows(t *testing.T) {
 			t.Parallel()
 			upstream, here := play(t, m)
 			for kind, r := range m.kinds {
-				report(t, r, upstream[kind], here[kind])
-				judge(t, r, upstream[kind], here[kind])
+				t.Run(string(r.shared), func(t *testing.T) {
+					report(t, r, upstream[kind], here[kind])
+					judge(t, r, upstream[kind], here[kind])
+				})
 			}
 		})
 	}
