@@ -8,8 +8,9 @@ import (
 	"example.com/etcd/concurrency/internal/retry"
 )
 
-// maxPatience bounds the patience, and each wait that follows from it.
-const maxPatience = 4 * time.Second
+// maxPatientWait bounds each wait that follows from the patience. The patience itself has no bound, or in a deep overload
+// every ordinary request would end it.
+const maxPatientWait = 4 * time.Second
 
 // patience is how long a response may take without being news, after a comparison has found all members slow. The zero
 // value is none.
@@ -18,8 +19,8 @@ const maxPatience = 4 * time.Second
 // because a canceled read costs a member 40 to 80% of what a completed one does. So a patient client rests for longer,
 // and at first probes only one other member.
 //
-// That must not hide a member that freezes meanwhile, or the client would lose its sessions. So the patience ends with the
-// first request that nearly uses it up. It also shrinks as soon as the member responds more quickly.
+// A member that freezes meanwhile is thus left later. To spare the sessions, the patience ends with the first
+// request or renewal that nearly uses it up. It also shrinks as soon as the member responds more quickly.
 type patience struct{ nanos atomic.Int64 }
 
 func (p *patience) get() time.Duration { return time.Duration(p.nanos.Load()) }
@@ -27,7 +28,7 @@ func (p *patience) get() time.Duration { return time.Duration(p.nanos.Load()) }
 func (p *patience) end() { p.nanos.Store(0) }
 
 // noteProbe records how long the member has taken in a comparison that changed nothing.
-func (p *patience) noteProbe(took time.Duration) { p.nanos.Store(int64(min(2*took, maxPatience))) }
+func (p *patience) noteProbe(took time.Duration) { p.nanos.Store(int64(2 * took)) }
 
 // noteResponse shortens the patience if the member has become quicker. It may miss a concurrent response.
 func (p *patience) noteResponse(took time.Duration) {
@@ -38,9 +39,9 @@ func (p *patience) noteResponse(took time.Duration) {
 }
 
 // wait returns when n times the patience has passed since began, or ctx ends. It notices if the patience shrinks meanwhile.
-func (p *patience) wait(ctx context.Context, began time.Time, n time.Duration) {
+func (p *patience) wait(ctx context.Context, began time.Time, n int) {
 	for ctx.Err() == nil {
-		left := min(n*p.get(), maxPatience) - time.Since(began)
+		left := min(time.Duration(n)*p.get(), maxPatientWait) - time.Since(began)
 		if left <= 0 {
 			return
 		}

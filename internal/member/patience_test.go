@@ -85,3 +85,16 @@ func TestPatience_FleetRecoversFromAnOverload(t *testing.T) {
 		require.Zero(t, readFor(t, fleet, 5*time.Second))
 	})
 }
+
+func TestPatience_OutlastsTheRequestsOfADeepOverload(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const latency = 4 * time.Second
+		st := newStay(new(queueConn))
+		st.patience.noteProbe(latency)
+
+		response := st.expect(false)
+		time.Sleep(latency)
+		response.end(nil)
+		require.Positive(t, st.patience.get())
+	})
+}

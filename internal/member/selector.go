@@ -169,6 +169,7 @@ func (s *selector) rest(ctx context.Context, st *stay, took time.Duration) {
 		st.patience.noteResponse(time.Since(began))
 		st.patience.wait(limited, began, 4)
 	} else {
+		// Only a second slow comparison shows a lasting overload, and earns a rest beyond maxRest.
 		st.patience.wait(ctx, began, 4)
 	}
 
