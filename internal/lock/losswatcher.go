@@ -110,7 +110,8 @@ func (w *lossWatcher) giveUp(refusal error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	w.ctx.Cancel(refusal)
-	if w.ref != nil { // other refs find out for themselves, but handles that share this one are one hold to a trace
+	if w.ref != nil {
+		// Other refs find out for themselves. Handles that share this ref get one Lost event.
 		w.ref.current().trace.Lost(refusal)
 	}
 }
