@@ -8,7 +8,7 @@ import (
 	"example.com/etcd/concurrency/internal/retry"
 )
 
-// maxPatientWait bounds each wait that follows from the patience. The patience itself has no bound, or in a deep overload
+// maxPatientWait bounds each wait that follows from the patience. The patience itself may be longer, or in a deep overload
 // every ordinary request would end it.
 const maxPatientWait = 4 * time.Second
 
@@ -19,8 +19,8 @@ const maxPatientWait = 4 * time.Second
 // because a canceled read costs a member 40 to 80% of what a completed one does. So a patient client rests for longer,
 // and at first probes only one other member.
 //
-// A member that freezes meanwhile is thus left later. To spare the sessions, the patience ends with the first
-// request or renewal that nearly uses it up. It also shrinks as soon as the member responds more quickly.
+// The client thus takes longer to leave a member that freezes meanwhile. To spare the sessions, the patience ends with
+// the first request or renewal that nearly uses it up. It also shrinks as soon as the member responds more quickly.
 type patience struct{ nanos atomic.Int64 }
 
 func (p *patience) get() time.Duration { return time.Duration(p.nanos.Load()) }
