@@ -2,25 +2,47 @@ package rawclient
 
 import (
 	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
-	"go.etcd.io/etcd/server/v3/embed"
-
-	"example.com/etcd/concurrency/internal/etcdtest"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 )
 
-func TestWithoutLogin(t *testing.T) {
-	cluster := etcdtest.New(t, etcdtest.Config(func(_ int, cfg *embed.Config) { cfg.BcryptCost = 4 }))
-	admin, must := cluster.Client(t), func(_ any, err error) { require.NoError(t, err) }
-	must(admin.UserAdd(t.Context(), "root", "secret"))
-	must(admin.UserGrantRole(t.Context(), "root", "root"))
-	must(admin.AuthEnable(t.Context()))
-	require.False(t, New(admin).CanLogIn())
+// serveTokens starts a server that issues tokens, and refuses requests without the latest.
+func serveTokens(t *testing.T) string {
+	var logins atomic.Int64
+	return serve(t, func(stream grpc.ServerStream) error {
+		// Any message can be decoded as one without fields, and the other way round.
+		if err := stream.RecvMsg(new(pb.StatusRequest)); err != nil {
+			return err
+		}
+		if method, _ := grpc.MethodFromServerStream(stream); method == "/etcdserverpb.Auth/Authenticate" {
+			return stream.SendMsg(&pb.AuthenticateResponse{Token: fmt.Sprint("valid.", logins.Add(1))})
+		}
 
-	cfg := etcdtest.ClientConfig(cluster.Endpoints()...)
+		tokens := metadata.ValueFromIncomingContext(stream.Context(), rpctypes.TokenFieldNameGRPC)
+		if !slices.Contains(tokens, fmt.Sprint("valid.", logins.Load())) {
+			return rpctypes.ErrGRPCInvalidAuthToken
+		}
+		return stream.SendMsg(new(pb.StatusResponse))
+	})
+}
+
+func TestWithoutLogin(t *testing.T) {
+	cfg := v3.Config{Endpoints: []string{serveTokens(t)}, Logger: zap.NewNop()}
+	anonymous, err := v3.New(cfg)
+	require.NoError(t, err)
+	defer anonymous.Close()
+	require.False(t, New(anonymous).CanLogIn())
+
 	cfg.Username, cfg.Password = "root", "secret"
 	client, err := v3.New(cfg)
 	require.NoError(t, err)

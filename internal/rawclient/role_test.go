@@ -13,7 +13,13 @@ func TestMayHaveRole(t *testing.T) {
 	require.False(t, MayHaveRole(&v3.Client{}))
 	require.False(t, MayHaveRole(&v3.Client{Username: "root"}))
 	require.True(t, MayHaveRole(&v3.Client{Username: "service"}))
-	require.True(t, MayHaveRole(&v3.Client{Token: "token"}))
+
+	if !isOlderClient { // those take no token
+		withToken := new(v3.Client)
+		field(withToken, "Token").SetString("token")
+		require.True(t, MayHaveRole(withToken))
+	}
+
 	for _, certificates := range [][]tls.Certificate{nil, {{}}} {
 		client, err := v3.New(v3.Config{Endpoints: []string{serve(t, nil)}, Logger: zap.NewNop(), TLS: &tls.Config{Certificates: certificates}})
 		require.NoError(t, err)

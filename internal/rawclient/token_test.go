@@ -46,17 +46,17 @@ var subchannels = func() *spy {
 
 func TestToken_IsFoundOnChannelAndSubchannel(t *testing.T) {
 	client, err := v3.New(v3.Config{
-		Endpoints: []string{serve(t, nil)}, Logger: zap.NewNop(), Token: "secret",
+		Endpoints: []string{serveTokens(t)}, Logger: zap.NewNop(), Username: "root", Password: "secret",
 		DialOptions: []grpc.DialOption{grpc.WithDisableServiceConfig(), grpc.WithDefaultServiceConfig(`{"loadBalancingPolicy": "spy"}`)},
 	})
 	require.NoError(t, err)
 	defer client.Close()
 	reaches(t, client, connectivity.Ready)
 	subchannel := *subchannels.latest.Load()
-	require.Equal(t, "secret", Token(subchannel))
+	require.Equal(t, "valid.1", Token(subchannel))
 	require.NoError(t, WithoutToken(client.ActiveConnection(), func() error {
 		require.Empty(t, Token(subchannel))
 		return nil
 	}))
-	require.Equal(t, "secret", Token(subchannel))
+	require.Equal(t, "valid.1", Token(subchannel))
 }

@@ -47,18 +47,13 @@ func TestInstall(t *testing.T) {
 			m.run(t, dir, "go mod init try")
 			// As in the guide, the program imports the adapters before the first step.
 			require.NoError(t, os.WriteFile(filepath.Join(dir, "adapter.go"), []byte(importsAdapter), 0o600))
-			for _, block := range m.commands(t, section) {
-				if block.inCheckout {
-					m.run(t, m.checkout, block.script)
-				} else {
-					m.run(t, dir, block.script)
-				}
-			}
+			m.follow(t, dir, section)
 			before := revision(t, server)
 			m.run(t, dir, "go run .")
 			require.Greater(t, revision(t, server), before, "the program has used the server")
 			m.run(t, dir, "rm adapter.go && go mod tidy && go build . && ! go list -m all | grep 'concurrency/adapters '")
 			m.run(t, dir, "go env GOPRIVATE | grep "+private+" && go env GONOSUMDB | grep "+private)
+			m.follow(t, dir, "Checking your versions")
 		})
 	}
 	for _, version := range []string{"v3.5.36", "v3.6.17"} {
@@ -67,10 +62,17 @@ func TestInstall(t *testing.T) {
 			require.NoError(t, os.WriteFile(filepath.Join(dir, "embed.go"), []byte(importsServer), 0o600))
 			m.run(t, dir, "go mod init try && go get go.etcd.io/etcd/server/v3@"+version+" && go mod tidy && go mod vendor")
 			require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(source), 0o600))
-			for _, block := range m.commands(t, "Keeping an embedded server") {
-				m.run(t, dir, block.script)
-			}
+			m.follow(t, dir, "Keeping an embedded server")
 			m.run(t, dir, "go mod vendor && grep '=> go.etcd.io/etcd/server/v3 "+version+"' go.mod && go run .")
+			m.follow(t, dir, "Checking your versions")
+		})
+		t.Run("Keeping client "+version, func(t *testing.T) {
+			dir := t.TempDir()
+			m.run(t, dir, "go mod init try && go get go.etcd.io/etcd/client/v3@"+version)
+			require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(source), 0o600))
+			m.follow(t, dir, "Keeping client 3.5 or 3.6")
+			m.follow(t, dir, "Checking your versions")
+			m.run(t, dir, "grep '=> go.etcd.io/etcd/client/v3 "+version+"' go.mod")
 		})
 	}
 	t.Run("The command", func(t *testing.T) {
@@ -142,6 +144,18 @@ func (m *machine) run(t *testing.T, dir, script string) {
 	cmd.Dir, cmd.Env = dir, m.env
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s\n%s", script, out)
+}
+
+// follow runs the commands of a section for the module in the folder.
+func (m *machine) follow(t *testing.T, dir, section string) {
+	t.Helper()
+	for _, block := range m.commands(t, section) {
+		if block.inCheckout {
+			m.run(t, m.checkout, block.script)
+		} else {
+			m.run(t, dir, block.script)
+		}
+	}
 }
 
 // block is a block of commands on the page.
