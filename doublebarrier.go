@@ -14,6 +14,9 @@ import (
 // Each participant needs its own session, and all the same n. One whose session ends does not count
 // in Enter, and is not waited for in Leave. The keys are below name + "/", and not compatible with
 // etcd's recipes.
+//
+// A round can begin short of a participant. One that has crashed counts until its lease expires, even
+// if it has entered again on a new session. One whose Enter fails just as the round begins may count too.
 type DoubleBarrier struct{ core barrier.Double }
 
 // NewDoubleBarrier returns a handle of the double barrier for n participants. It panics if n is less
