@@ -53,13 +53,13 @@ var accepted = []*limit{
 	},
 	{
 		rule: freeAtOnce, page: "session.go",
-		statement: "If that takes longer, it continues in the background for up to a TTL, unless others may know the lease " +
-			"from [Session.Lease], [WithLease] or [Session.Orphan].",
+		statement: "If others may know the lease from [Session.Lease], [WithLease] or [Session.Orphan], " +
+			"the remaining keys stay for a successor",
 		applies: func(p *process) bool { return p.etcd == away && p.leavesKnownLease() },
 	},
 	{
 		rule: freeAtOnce, page: "session.go",
-		statement: "In that case, a call that was still waiting also leaves its key, for a successor.",
+		statement: "the remaining keys stay for a successor, including those of calls that were still waiting.",
 		applies: func(p *process) bool {
 			return p.position == waiting && p.leavesKnownLease() && p.at(closeOwner, closeLate) <= p.at(callReturned)
 		},
