@@ -630,6 +630,16 @@ var reservePorts = sync.OnceValues(func() (int, net.Listener) {
 
 var portsTried atomic.Int64
 
+// FreeAddress is a loopback address with a port that no member is about to take, for another server of the test.
+func FreeAddress(tb testing.TB) string {
+	tb.Helper()
+	urls, err := freeURLs(1)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return strings.TrimPrefix(urls[0], "http://")
+}
+
 // freeURLs finds n free loopback ports among those of this process, which it takes in turn.
 func freeURLs(n int) ([]string, error) {
 	first, _ := reservePorts()

@@ -59,6 +59,17 @@ func (c *Cluster) launchProcess(i int) (server, error) {
 	return p, p.run()
 }
 
+// Process is the process of member i, or nil if it is stopped or embedded.
+func (c *Cluster) Process(i int) *os.Process {
+	m := c.members[i]
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if p, ok := m.running.(*process); ok {
+		return p.cmd.Process
+	}
+	return nil
+}
+
 // setsFlag reports whether etcd takes an entry of the environment for a flag. It refuses to start if it is given both.
 func setsFlag(entry string) bool {
 	return strings.HasPrefix(entry, "ETCD_") && !strings.HasPrefix(entry, "ETCD_UNSUPPORTED_ARCH=")

@@ -1,0 +1,64 @@
+//go:build check
+
+package proxies
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/failover"
+	"example.com/etcd/concurrency/internal/etcdtest"
+)
+
+// openSession opens a session with the page's TTL on a new client. The other settings are those of the guide.
+func openSession(t *testing.T, address string, opts ...grpc.DialOption) *concurrency.Session {
+	t.Helper()
+	config := etcdtest.ClientConfig(address)
+	config.DialTimeout = 5 * time.Second
+	config.DialKeepAliveTime = 10 * time.Second
+	config.DialKeepAliveTimeout = 5 * time.Second
+	config.DialOptions = append(failover.DialOptions(), opts...)
+	client, err := clientv3.New(config)
+	require.NoError(t, err)
+	t.Cleanup(func() { client.Close() })
+
+	session, err := concurrency.NewSession(client, concurrency.WithTTL(documentedTTL(t)), concurrency.WithSafetyMargin(5*time.Second))
+	require.NoError(t, err)
+	return session
+}
+
+// recordRenewer makes a client store the ID of the member that has answered its latest renewal.
+func recordRenewer(renewer *atomic.Uint64) grpc.DialOption {
+	return grpc.WithChainStreamInterceptor(func(
+		ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, next grpc.Streamer, opts ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
+		stream, err := next(ctx, desc, cc, method, opts...)
+		if err != nil {
+			return nil, err
+		}
+		return recordingStream{stream, renewer}, nil
+	})
+}
+
+type recordingStream struct {
+	grpc.ClientStream
+	renewer *atomic.Uint64
+}
+
+func (s recordingStream) RecvMsg(msg any) error {
+	if err := s.ClientStream.RecvMsg(msg); err != nil {
+		return err
+	}
+	if resp, ok := msg.(*pb.LeaseKeepAliveResponse); ok {
+		s.renewer.Store(resp.Header.MemberId)
+	}
+	return nil
+}
