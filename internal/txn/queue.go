@@ -134,7 +134,7 @@ func (q *queue) isQuick(c *contender) bool { return c.bid.working <= q.latency.u
 
 // turnOf returns what c needs to know before it commits.
 func (q *queue) turnOf(c *contender) turn {
-	t := turn{racing: q.members-len(q.waiters) > 1}
+	t := turn{racing: q.members-len(q.waiters) > 1, solo: c.soloAttempts > 0}
 	switch {
 	case q.updated.Before(c.bid.began):
 		// The attempt's own reads are as new as the latest state.

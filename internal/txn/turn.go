@@ -82,8 +82,9 @@ func (a *Attempt) canRunOn(t turn) bool {
 		}
 	}
 
-	// A read costs less than a commit. But in a race, the state is outdated before the read has returned.
-	if t.racing {
+	// A read costs less than a commit. But in a race, the state is outdated before the read has returned. And a
+	// transaction that kept losing is slow: with a read on top, it would outlast the turn that it has earned.
+	if t.racing || t.solo {
 		return reads == 0
 	}
 	return reads <= 1
