@@ -98,15 +98,17 @@ func (p participant) judge(ctx context.Context, t Ticket) (decider participant, 
 // cleanUpLeftovers deletes the leftovers among the tickets in the background. It returns one cleanup
 // for each leftover, so an empty result means that there were none.
 func (p participant) cleanUpLeftovers(ctx context.Context, tickets []Ticket) cleanups {
-	all, _ := p.tryCleanUpLeftovers(ctx, tickets) // what blocks a call is also judged by its join or its planned search
+	all, _ := p.tryCleanUpLeftovers(ctx, tickets) // what blocks a call is also judged by its join, its read of the queue or a search
 	return all
 }
 
-// tryCleanUpLeftovers is like cleanUpLeftovers, but also reports whether a read has failed.
-func (p participant) tryCleanUpLeftovers(ctx context.Context, tickets []Ticket) (all cleanups, failed bool) {
+// tryCleanUpLeftovers is like cleanUpLeftovers, but also returns the error of the first read that has failed.
+func (p participant) tryCleanUpLeftovers(ctx context.Context, tickets []Ticket) (all cleanups, failure error) {
 	for _, t := range tickets {
 		decider, v, err := p.judge(ctx, t)
-		failed = failed || err != nil
+		if failure == nil {
+			failure = err
+		}
 		switch v {
 		case mustDelete:
 			all = append(all, decider.cleanUp(t))
@@ -114,7 +116,7 @@ func (p participant) tryCleanUpLeftovers(ctx context.Context, tickets []Ticket) 
 			all = append(all, nil)
 		}
 	}
-	return all, failed
+	return all, failure
 }
 
 // deleteLeftovers deletes the leftovers among the tickets, and reports whether there were any. It waits

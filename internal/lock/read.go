@@ -52,7 +52,11 @@ func (p participant) readAhead(ctx context.Context, mine Ticket) (snapshot, erro
 		return s, lease.ErrSessionExpired
 	}
 	s.add(ranges, read[:relevant])
-	p.cleanUpLeftovers(ctx, s.ahead)
+
+	_, err = p.tryCleanUpLeftovers(ctx, s.ahead)
+	if err != nil && !s.owns() {
+		return s, err // or the call could wait for good behind a key of its own lease
+	}
 	return s, nil
 }
 

@@ -8,7 +8,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
@@ -121,5 +123,37 @@ func TestInheritedKeys_RefusedReadFailsTheCall(t *testing.T) {
 		require.ErrorContains(t, m.Lock(ctx), "rate limit")
 		l.faults.Clear()
 		require.NoError(t, m.Lock(ctx))
+	})
+}
+
+// The queue is so long that the waiter sees the inherited key only when the others have left.
+func TestInheritedKeys_RefusedReadFailsAWaiter(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		outside, _ := b.Client("outside")
+		id := granted(t, outside, 60)
+		inherited := "queue/" + strconv.FormatInt(int64(id), 16) + "/suffix"
+		_, err := outside.Put(t.Context(), inherited, "", clientv3.WithLease(id))
+		require.NoError(t, err)
+		for i := range 40 {
+			_, err = outside.Put(t.Context(), "queue/rival"+strconv.Itoa(i), "")
+			require.NoError(t, err)
+		}
+
+		refuse := func(ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+			if read, ok := req.(*pb.RangeRequest); ok && string(read.Key) == inherited {
+				return errRateLimit
+			}
+			return invoke(ctx, method, req, resp, cc, opts...)
+		}
+		client, _ := b.Client("heir", grpc.WithChainUnaryInterceptor(refuse))
+		m := concurrency.NewMutex(session(t, client, concurrency.WithLease(id)), "queue")
+		waiter := startBlocked(t, t.Context(), m.Lock)
+
+		_, err = outside.Delete(t.Context(), "queue/rival", clientv3.WithPrefix())
+		require.NoError(t, err)
+		time.Sleep(time.Second)
+		require.ErrorIs(t, promptly(t, waiter), errRateLimit)
 	})
 }
