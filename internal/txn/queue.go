@@ -28,6 +28,7 @@ type queue struct {
 
 	latest     snapshot  // that the newest commit has left or found; empty for a gap
 	updated    time.Time // when latest was set
+	lastWin    time.Time // when a commit last succeeded
 	latency    latency
 	streak     int // commits that have succeeded since the last gap
 	unanswered int // commits that have outlasted their turn since the last response
@@ -101,6 +102,12 @@ func (q *queue) mustMakeWay(c *contender) bool {
 		return false
 	}
 
+	// A race that has winners ends by itself, and soon if its attempts need no reads. While the waiters are held up, it
+	// is the best chance of a slow racer.
+	if q.lastWin.After(c.bid.began) && c.bid.reading == 0 {
+		return false
+	}
+
 	// One that also wants the key of another queue can only win in a gap there, which it would miss as a waiter.
 	return next.soloAttempts > 0 && !c.wantsAnotherQueue()
 }
@@ -166,6 +173,7 @@ func (q *queue) record(latest snapshot, sent time.Time) {
 // Transactions that run on each other's results commit once in every round trip. A process that is any farther from
 // the servers could never learn the value and commit in between. A short queue can afford more gaps than a long one.
 func (q *queue) countCommit() {
+	q.lastWin = time.Now()
 	q.extraTurns = 0
 
 	q.streak++
