@@ -102,14 +102,19 @@ func (q *queue) mustMakeWay(c *contender) bool {
 		return false
 	}
 
-	// A race that has winners ends by itself, and soon if its attempts need no reads. While the waiters are held up, it
-	// is the best chance of a slow racer.
-	if q.lastWin.After(c.bid.began) && c.bid.reading == 0 {
+	// A race within the client ends by itself. While the waiters are held up, it is the best chance of a slow racer.
+	if !c.lostToOutsider && !next.lostToOutsider {
 		return false
 	}
 
 	// One that also wants the key of another queue can only win in a gap there, which it would miss as a waiter.
 	return next.soloAttempts > 0 && !c.wantsAnotherQueue()
+}
+
+// mayHaveWonSince reports whether a commit of the queue has succeeded since t, or is still in flight.
+func (q *queue) mayHaveWonSince(t time.Time) bool {
+	inFlight := slices.ContainsFunc(q.holders, func(holder *contender) bool { return holder.standing == committing })
+	return inFlight || q.lastWin.After(t)
 }
 
 // turns returns how many contenders may have a turn at once.

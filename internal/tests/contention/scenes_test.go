@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -41,6 +42,38 @@ func TestQuickTransactionsLetASlowerOneCommit(t *testing.T) {
 			require.Less(b.T(), waitBeside(quick, slow), 900*ms, "%v", slower)
 		})
 	}
+}
+
+// Their attempts outlast a turn. But while one waits to have the key to itself, the quick ones wait too, and another wins.
+func TestSlowReadersGetThroughTogether(t *testing.T) {
+	repeatable := level(concurrency.RepeatableReads)
+	virtual.Run(t, virtual.Options{Seed: *seed}, func(b *virtual.Bubble) {
+		quick := newService(b, with(repeatable), library.Here, "service")
+		slow := quick.beside(with(repeatable, own(2)))
+
+		var running sync.WaitGroup
+		defer running.Wait()
+		ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
+		defer cancel()
+		for caller := range 3 {
+			running.Go(func() {
+				for ctx.Err() == nil {
+					quick.transact(ctx, caller, caller)
+				}
+			})
+		}
+
+		const slowOnes = 6
+		var committed atomic.Int64
+		atOnce(slowOnes, func(number int) {
+			time.Sleep(time.Duration(number) * 100 * ms)
+			ok := slow.transact(ctx, number, number)
+			if ok {
+				committed.Add(1)
+			}
+		})
+		require.Greater(b.T(), committed.Load(), int64(slowOnes/2))
+	})
 }
 
 // Others with few attempts can't race, so they depend on the losers to leave the queue.
