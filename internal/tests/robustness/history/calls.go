@@ -92,8 +92,7 @@ func checkErrors(h History, tally Tally) (found []Violation) {
 
 		may, listed := legitimate[c.Op]
 		tally.JudgeIf("error", listed)
-		expired := c.Error == leaseExpired && slices.Contains(may, leaseNotFound)
-		documented := expired || slices.Contains(may, c.Error) || c.reportsItsEnd()
+		documented := isAmong(c.Error, may) || c.reportsItsEnd()
 		wrong := listed && !documented
 		for _, internal := range []string{"future revision", "compacted"} {
 			wrong = wrong || strings.Contains(c.Error, internal)
@@ -104,6 +103,19 @@ func checkErrors(h History, tally Tally) (found []Violation) {
 		}
 	}
 	return found
+}
+
+// isAmong reports whether the text of an error is one that a call may return.
+func isAmong(text string, may []string) bool {
+	if text == leaseExpired {
+		return slices.Contains(may, leaseNotFound)
+	}
+
+	// Do and Lead return both the cause of a loss and the error of the release.
+	if slices.Contains(may, keyDeleted) {
+		text = strings.TrimPrefix(text, keyDeleted+"; ")
+	}
+	return slices.Contains(may, text)
 }
 
 // reportsItsEnd reports whether the context of the call has ended, and its error says so.
