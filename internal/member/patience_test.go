@@ -76,14 +76,16 @@ func readFor(t *testing.T, fleet []*selector, d time.Duration) int64 {
 }
 
 func TestPatience_FleetRecoversFromAnOverload(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		paused := new(queueConn)
-		fleet := newFleet(t, 400, paused, new(queueConn), new(queueConn))
+	for range 2 { // even without patience, a fleet sometimes recovers by luck
+		synctest.Test(t, func(t *testing.T) {
+			paused := new(queueConn)
+			fleet := newFleet(t, 400, paused, new(queueConn), new(queueConn))
 
-		paused.occupy(3 * time.Second)
-		require.NotZero(t, readFor(t, fleet, 35*time.Second))
-		require.Zero(t, readFor(t, fleet, 5*time.Second))
-	})
+			paused.occupy(3 * time.Second)
+			require.NotZero(t, readFor(t, fleet, 35*time.Second))
+			require.Zero(t, readFor(t, fleet, 5*time.Second))
+		})
+	}
 }
 
 func TestPatience_OutlastsTheRequestsOfADeepOverload(t *testing.T) {
