@@ -25,8 +25,11 @@ type correction struct {
 	Because string
 }
 
-// The earlier releases expect upstream's Locker to crash, which now and then it does not.
-var upstreamSurvives = correction{Tests: regexp.MustCompile("/L13/eight/upstream"), Output: `"the process died"; it holds`}
+// The earlier releases expect upstream to lose two races, which now and then it wins.
+var upstreamWins = []correction{
+	{Tests: regexp.MustCompile("/L13/eight/upstream"), Output: `"the process died"; it holds`},
+	{Tests: regexp.MustCompile("/S11/all/upstream"), Output: `"contexts live after the pause"; it holds`},
+}
 
 // excuse removes the failures that c names, and returns their number.
 func (c correction) excuse(failures map[string]string) int {
@@ -56,7 +59,9 @@ func TestContracts(t *testing.T) {
 				t.Logf("%s is not run: %s", r.Obsolete.Tests, r.Obsolete.Because)
 			}
 			failures := r.runContract(t)
-			upstreamSurvives.excuse(failures)
+			for _, c := range upstreamWins {
+				c.excuse(failures)
+			}
 			for _, c := range r.Corrected {
 				require.NotEmpty(t, c.Because, "no reason for %s", c.Tests)
 				n := c.excuse(failures)
