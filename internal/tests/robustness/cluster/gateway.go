@@ -28,7 +28,13 @@ func newGateway(endpoint string) *gateway {
 
 	g := &gateway{backend: &http.Transport{Protocols: &h2c}}
 	g.proxy = &httputil.ReverseProxy{
-		Rewrite:   func(r *httputil.ProxyRequest) { r.Out.URL.Scheme, r.Out.URL.Host, _ = strings.Cut(endpoint, "://") },
+		Rewrite: func(r *httputil.ProxyRequest) {
+			r.Out.URL.Scheme, r.Out.URL.Host, _ = strings.Cut(endpoint, "://")
+
+			// ReverseProxy wraps the body so that closing it ends no read. A quiet stream would then outlive its member, for
+			// longer than the checks know of a fault.
+			r.Out.Body = r.In.Body
+		},
 		Transport: g.backend,
 		ErrorLog:  silent,
 	}
