@@ -232,7 +232,8 @@ func (c client) refuse(rnd *rand.Rand) (what string, length time.Duration, end f
 	code, p := pick(rnd, refusals), c.world.plan
 	now := c.Now()
 	trip := c.LongestRoundTrip(workload.Span{From: now - p.LongestTTL(), To: now})
-	length = between(rnd, 0, max(p.ShortestTTL()/4, p.ShortestTTL()*2/3-3*trip-700*time.Millisecond))
+	life := p.ShortestLife()
+	length = between(rnd, 0, max(life/4, life*2/3-3*trip-700*time.Millisecond))
 	c.Disturb(workload.Span{From: now, To: now + length + p.LongestTTL()}, false)
 	c.net.Set(code, 1)
 	c.net.Cut()
