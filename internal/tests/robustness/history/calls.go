@@ -111,9 +111,9 @@ func isAmong(text string, may []string) bool {
 		return slices.Contains(may, leaseNotFound)
 	}
 
-	// Do and Lead return both the cause of a loss and the error of the release.
-	if slices.Contains(may, keyDeleted) {
-		text = strings.TrimPrefix(text, keyDeleted+"; ")
+	// Do and Lead return both the cause of a loss and the error of the release, but ErrNotReleased only if nothing else has failed.
+	if release, ok := strings.CutPrefix(text, keyDeleted+"; "); ok {
+		return slices.Contains(may, keyDeleted) && slices.Contains(may, release) && release != keyDeleted && release != notReleased
 	}
 	return slices.Contains(may, text)
 }

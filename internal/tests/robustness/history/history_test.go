@@ -360,6 +360,8 @@ var cases = []struct {
 {"call":{"client":1,"package":"here","op":"Do","call":1,"return":2,"error":"mutex: session is expired: the key was deleted; mutex: session is expired: the server does not have the lease any more"}}`},
 	{"a loss, and a release that was not retried", "error here", `
 {"call":{"client":1,"package":"here","op":"Do","call":1,"return":2,"error":"mutex: session is expired: the key was deleted; etcdserver: no leader"}}`},
+	{"a loss that is reported twice", "error here", `
+{"call":{"client":1,"package":"here","op":"Do","call":1,"return":2,"error":"mutex: session is expired: the key was deleted; mutex: session is expired: the key was deleted"}}`},
 	{"an error with the end of the context", "", `
 {"call":{"client":1,"package":"here","op":"Unlock","call":1,"return":2,"ended":2,"error":"context deadline exceeded"}}`},
 	{"an error without the end of the context", "error here", `
