@@ -16,7 +16,7 @@
 //
 // "in:" names a folder and a function, or a method as Type.name. The lines with a minus have to occur there once. White
 // space does not count. All mutants are built into one program, so a mutant that does not apply or build is an error.
-// Worlds are played as by make virtual, from seed 1 on, for up to two minutes.
+// Worlds are played as by make virtual, from seed 1 on, for up to ten minutes.
 package main
 
 import (
@@ -394,7 +394,7 @@ func (d detector) program() (name string, command []string, folder string) {
 func (d detector) args(dir, mutant string) []string {
 	switch d.kind {
 	case "world":
-		args := []string{"-player", dir, "-env", env + "=" + mutant, "-hours", "1000", "-seed", "1", "-limit", "2m", "-fail-fast"}
+		args := []string{"-player", dir, "-env", env + "=" + mutant, "-hours", "1000", "-seed", "1", "-limit", "10m", "-fail-fast"}
 		if d.what != "any" {
 			args = append(args, "-world", d.what)
 		}
