@@ -5,6 +5,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/tests/robustness/history"
 )
 
 // A session must not be lost if nothing hindered its renewals. One on a lease that was taken over is excused until its
@@ -56,4 +59,30 @@ func TestUnfoundedLosses_AfterASlowGrant(t *testing.T) {
 	assert.True(t, unfounded(47*time.Second, 52*time.Second, life))
 	assert.True(t, unfounded(51*time.Second, 52*time.Second, life), "NewSession had to wait for a renewal")
 	assert.True(t, unfounded(49*time.Second, 52*time.Second, 2*life), "the first renewal was answered")
+}
+
+// expiringHost is a host whose leases all have the same time left.
+type expiringHost struct {
+	Host
+	left time.Duration
+}
+
+func (h expiringHost) LeaseTTL(clientv3.LeaseID) (time.Duration, bool) {
+	return h.left.Truncate(time.Second), true
+}
+
+func TestMarginOfALostSession(t *testing.T) {
+	const ttl, margin = 8 * time.Second, 2 * time.Second
+	tooLate := func(p Plan, left time.Duration) bool {
+		r := oneNode(p)
+		r.Host, r.rec = expiringHost{left: left}, history.NewRecorderSince(time.Now())
+		w := &worker{Node: r.Nodes[0]}
+		w.checkMargin(&session{ttl: ttl, life: ttl - margin})
+		return len(r.violations) > 0
+	}
+
+	assert.False(t, tooLate(Plan{}, margin))
+	assert.True(t, tooLate(Plan{}, margin-time.Microsecond))
+	assert.False(t, tooLate(Plan{Pauses: true}, margin-time.Microsecond), "a pause came between the deadline and the check")
+	assert.True(t, tooLate(Plan{Pauses: true}, margin/4))
 }
