@@ -3,6 +3,7 @@ package lock
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 
 	v3 "go.etcd.io/etcd/client/v3"
 
@@ -22,7 +23,7 @@ type Session struct {
 	group    *SessionGroup
 	mutexes  *batch.Batcher // see [sharesUnseen]
 
-	lostCalls *limiter // see [Session.DelayIfLost]
+	lostCalls *atomic.Int64 // see [Session.DelayIfLost]
 }
 
 // NewSession returns a session with the lease, in a group of its own.
@@ -91,7 +92,7 @@ func (g *SessionGroup) newSession(l *lease.Lease, identity string) Session {
 	return Session{
 		lease: l, id: l.ID(), hexID: HexID(l.ID()), identity: identity,
 		table: table, sweeper: &sweeper{}, searches: &searches{}, group: g, mutexes: mutexBatcherOf(l.PerClient()),
-		lostCalls: &limiter{},
+		lostCalls: new(atomic.Int64),
 	}
 }
 

@@ -37,7 +37,7 @@
 //	request    retries, hedges and faulty responses           retry/, errs/, lease/request.go
 //	resume     continuing with another session's keys         lease/handover.go, lock/{handle,leftover}.go
 //	semaphore  Semaphore                                      semaphore.go, lock/rule.go
-//	session    NewSession, its options and the deadline       session.go, lease/, lock/limiter.go
+//	session    NewSession, its options and the deadline       session.go, lease/, lock/lostdelay.go
 //	stm        transactions                                   stm.go, txn/
 //	trace      Trace and LogTrace                             trace.go, log.go, hooks/, lock/trace.go
 //

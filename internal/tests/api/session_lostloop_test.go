@@ -2,7 +2,6 @@ package api_test
 
 import (
 	"context"
-	"sync"
 	"testing"
 	"time"
 
@@ -11,7 +10,11 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
 )
+
+// After so many calls on a lost session, each takes so long.
+const promptLostCalls, lostCallDelay = 32, 2 * time.Millisecond
 
 // lostSessionTest runs a test in virtual time, with a session that knows that its lease is gone.
 func lostSessionTest(t *testing.T, test func(t *testing.T, l *lockTest)) {
@@ -24,31 +27,55 @@ func lostSessionTest(t *testing.T, test func(t *testing.T, l *lockTest)) {
 	})
 }
 
+// acquisitions returns each call that acquires something for the session, by its name.
+func acquisitions(l *lockTest) map[string]func(context.Context) error {
+	calls := map[string]func(context.Context) error{
+		"DoubleBarrier": func(ctx context.Context) error { return concurrency.NewDoubleBarrier(l.session, l.name, 2).Enter(ctx) },
+	}
+	for _, k := range handleKinds {
+		handle := func() holder { return k.handle(l.session, l.name) }
+		calls[k.name] = func(ctx context.Context) error { return handle().take(ctx) }
+		calls[k.name+" Do"] = func(ctx context.Context) error { return handle().during(ctx, context.Cause) }
+		if handle().try != nil {
+			calls[k.name+" Try"] = func(ctx context.Context) error { return handle().try(ctx) }
+		}
+	}
+	return calls
+}
+
 func TestLostSession_LoopDoesNotSpin(t *testing.T) {
 	t.Parallel()
 	lostSessionTest(t, func(t *testing.T, l *lockTest) {
-		loop := func(name string, call func() error) {
-			time.Sleep(time.Second) // an earlier loop is forgotten
-			began := time.Now()
-			first := call()
-			require.Error(t, first, name)
-			require.Zero(t, time.Since(began), name)
-
-			for range 100 {
-				require.Equal(t, first, call(), name)
-			}
-			require.WithinRange(t, time.Now(), began.Add(100*time.Millisecond), began.Add(200*time.Millisecond), name)
+		began := time.Now()
+		for range promptLostCalls {
+			require.Error(t, l.mutex.Lock(t.Context()))
 		}
+		require.Zero(t, time.Since(began), "the first calls are no loop yet")
 
-		ctx := t.Context()
-		loop("DoubleBarrier", func() error { return concurrency.NewDoubleBarrier(l.session, l.name, 2).Enter(ctx) })
-		for _, k := range handleKinds {
-			handle := func() holder { return k.handle(l.session, l.name) }
-			loop(k.name, func() error { return handle().take(ctx) })
-			loop(k.name+" Do", func() error { return handle().during(ctx, context.Cause) })
-			if handle().try != nil {
-				loop(k.name+" Try", func() error { return handle().try(ctx) })
+		for name, call := range acquisitions(l) {
+			began := time.Now()
+			for range 100 {
+				require.Error(t, call(t.Context()), name)
 			}
+			require.Equal(t, 100*lostCallDelay, time.Since(began), name)
+		}
+	})
+}
+
+func TestLostSession_LoopReachesItsDeadline(t *testing.T) {
+	t.Parallel()
+	lostSessionTest(t, func(t *testing.T, l *lockTest) {
+		for name, call := range acquisitions(l) {
+			loss := call(t.Context())
+			require.Error(t, loss, name)
+
+			ctx, cancel := context.WithTimeout(t.Context(), 50*lostCallDelay+lostCallDelay/2)
+			for calls := 0; ctx.Err() == nil; calls++ {
+				require.Less(t, calls, 100, "%s lets no time pass", name)
+				require.Equal(t, loss, call(ctx), "%s hides the loss", name)
+				etcdtest.Settle() // the timer of ctx may be due
+			}
+			cancel()
 		}
 	})
 }
@@ -56,29 +83,21 @@ func TestLostSession_LoopDoesNotSpin(t *testing.T) {
 func TestLostSession_ManyGoroutines(t *testing.T) {
 	t.Parallel()
 	lostSessionTest(t, func(t *testing.T, l *lockTest) {
-		together := func(ctx context.Context, call func(context.Context) error, want error) time.Duration {
+		duration := func(ctx context.Context, call func(context.Context) error, want error) time.Duration {
 			began := time.Now()
-			var calls sync.WaitGroup
-			for range 200 {
-				calls.Go(func() { assert.ErrorIs(t, call(ctx), want) })
-			}
-			calls.Wait()
+			together(200, func(int) { assert.ErrorIs(t, call(ctx), want) })
 			return time.Since(began)
 		}
 
 		local := concurrency.NewLocalMutex(l.session, l.name)
-		took := together(t.Context(), local.Lock, concurrency.ErrSessionExpired)
-		require.Equal(t, 50*time.Millisecond, took, "the delays don't add up")
+		require.Equal(t, lostCallDelay, duration(t.Context(), local.Lock, concurrency.ErrSessionExpired), "the delays don't add up")
 
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
-		defer cancel()
-		together(ctx, l.mutex.Lock, rpctypes.ErrLeaseNotFound)
-
-		ctx, cancel = context.WithCancel(t.Context())
-		time.AfterFunc(time.Millisecond, cancel)
-		require.Equal(t, time.Millisecond, together(ctx, l.mutex.Lock, context.Canceled))
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(lostCallDelay/2, cancel)
+		require.Equal(t, lostCallDelay/2, duration(ctx, l.mutex.Lock, rpctypes.ErrLeaseNotFound))
+		require.Zero(t, duration(ctx, l.mutex.Lock, context.Canceled))
 
 		l.client.Close()
-		require.Zero(t, together(t.Context(), l.mutex.Lock, context.Canceled))
+		require.Zero(t, duration(t.Context(), l.mutex.Lock, context.Canceled))
 	})
 }
