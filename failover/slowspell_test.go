@@ -4,9 +4,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency"
 )
 
 // beginSlowSpell makes all members slow, and returns when the client has compared them in vain and has rested.
@@ -39,8 +42,8 @@ func TestSlowSpell_OnlyOneOtherMemberIsProbedAgain(t *testing.T) {
 
 		c.forget()
 		load(t, 80, 100*time.Millisecond, 500*time.Millisecond, get(client))
-		require.Equal(t, 2, m.count("probe"))
-		require.Equal(t, 4, c.count("probe"))
+		require.Equal(t, 3, m.count("probe"))
+		require.Equal(t, 6, c.count("probe"))
 	})
 }
 
@@ -72,11 +75,48 @@ func TestSlowSpell_EndsWithALateResponse(t *testing.T) {
 		client := c.client()
 		bad := c.beginSlowSpell(client, time.Second)
 		within(t, time.Second+moveTime, get(client))
-		time.Sleep(600 * time.Millisecond) // a second comparison has ended, and a long rest has begun
+		time.Sleep(600 * time.Millisecond) // a second comparison has ended, and its rest has begun
 
 		c.except(bad)[0].set(nil)
 		bad.set(frozen)
 		within(t, 2*time.Second, get(client))
+	})
+}
+
+// The second comparison is followed by a rest, which must be over when the next renewal is late.
+func TestSlowSpell_SessionOutlastsAFreeze(t *testing.T) {
+	const latency, ttl = 1400 * time.Millisecond, 10 * time.Second
+	for lasted := ttl; lasted < 2*ttl; lasted += time.Second {
+		inVirtualTime(t, func(t *testing.T, c *cluster) {
+			client := c.client()
+			session, err := concurrency.NewSession(client, concurrency.WithTTL(int(ttl.Seconds())))
+			require.NoError(t, err)
+			defer session.Orphan()
+
+			bad := c.inUse(client)
+			c.setAll(only(slow(latency), "probe", "LeaseKeepAlive"))
+			time.Sleep(lasted)
+			bad.set(frozen)
+			time.Sleep(2 * ttl)
+			assert.NoError(t, session.Ctx().Err(), "frozen after %v", lasted)
+		})
+	}
+}
+
+func TestSlowSpell_OutlastsQuickRenewals(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client()
+		session, err := concurrency.NewSession(client, concurrency.WithTTL(3))
+		require.NoError(t, err)
+		defer session.Orphan()
+
+		c.setAll(only(slow(time.Second), "probe", "Range", "read-only Txn"))
+		within(t, time.Second+moveTime, get(client))
+		time.Sleep(3 * time.Second)
+
+		c.forget()
+		within(t, time.Second+moveTime, get(client))
+		require.Equal(t, 2, c.count("probe"))
 	})
 }
 

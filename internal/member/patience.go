@@ -16,11 +16,11 @@ const maxPatientWait = 4 * time.Second
 // value is none.
 //
 // Such a comparison costs up to eight requests and changes nothing. Those of many clients would keep an overload up,
-// because a canceled read costs a member 40 to 80% of what a completed one does. So a patient client rests for longer,
-// and at first probes only one other member.
+// because a canceled read costs a member 40 to 80% of what a completed one does. So a patient client takes its whole
+// rest, and at first probes only one other member.
 //
 // The client thus takes longer to leave a member that freezes meanwhile. To spare the sessions, the patience ends with
-// the first request or renewal that nearly uses it up. It also shrinks as soon as the member responds more quickly.
+// the first request or renewal that nearly uses it up. It also shrinks as soon as a request gets a quicker response.
 type patience struct{ nanos atomic.Int64 }
 
 func (p *patience) get() time.Duration { return time.Duration(p.nanos.Load()) }

@@ -9,7 +9,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/balancer"
 	"google.golang.org/grpc/status"
 
@@ -41,7 +44,27 @@ func enqueue(ctx context.Context, conn balancer.SubConn, timeout time.Duration) 
 	return status.FromContextError(ctx.Err()).Err()
 }
 
-// newFleet returns the selectors of clients that are spread evenly over queueConns.
+// promptStream responds to each message at once.
+type promptStream struct{ grpc.ClientStream }
+
+func (promptStream) SendMsg(any) error { return nil }
+func (promptStream) RecvMsg(any) error { return nil }
+
+// keepSession renews a lease with a TTL of 5 s until the test ends. A member responds to that without a place in its queue.
+func keepSession(t *testing.T, s *selector) {
+	const interval = 5 * time.Second / 3
+	retry.Sleep(t.Context(), rand.N(interval))
+	for t.Context().Err() == nil {
+		renewals := &stream{ClientStream: promptStream{}, call: newCall(t.Context(), true)}
+		renewals.call.route.Store(&route{selector: s, stay: s.current.Load()})
+		assert.NoError(t, renewals.SendMsg(new(pb.LeaseKeepAliveRequest)))
+		assert.NoError(t, renewals.RecvMsg(new(pb.LeaseKeepAliveResponse)))
+		renewals.call.cancel(nil)
+		retry.Sleep(t.Context(), interval)
+	}
+}
+
+// newFleet returns the selectors of clients that are spread evenly over queueConns. Each has a session.
 func newFleet(t *testing.T, clients int, conns ...balancer.SubConn) (fleet []*selector) {
 	for i := range clients {
 		s := &selector{
@@ -51,6 +74,7 @@ func newFleet(t *testing.T, clients int, conns ...balancer.SubConn) (fleet []*se
 		t.Cleanup(s.close)
 		s.setConnected([]balancer.SubConn{conns[i%len(conns)]})
 		s.setConnected(conns)
+		go keepSession(t, s)
 		fleet = append(fleet, s)
 	}
 	return fleet
@@ -79,7 +103,7 @@ func TestPatience_FleetRecoversFromAnOverload(t *testing.T) {
 	for range 2 { // even without patience, a fleet sometimes recovers by luck
 		synctest.Test(t, func(t *testing.T) {
 			paused := new(queueConn)
-			fleet := newFleet(t, 400, paused, new(queueConn), new(queueConn))
+			fleet := newFleet(t, 320, paused, new(queueConn), new(queueConn))
 
 			paused.occupy(3 * time.Second)
 			require.NotZero(t, readFor(t, fleet, 35*time.Second))

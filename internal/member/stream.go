@@ -124,8 +124,7 @@ func (s *stream) received(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.pending != nil {
-		s.pending.stop()
-		s.pending.noteLatency(err)
+		s.pending.stop() // streams don't wait for Raft, so a quick response says nothing about an overload
 	}
 	if s.abandon != nil {
 		s.abandon.Stop()
