@@ -3,6 +3,7 @@ package api_test
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -10,7 +11,6 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"example.com/etcd/concurrency"
-	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
 // After so many calls on a lost session, each takes so long.
@@ -73,8 +73,9 @@ func TestLostSession_LoopReachesItsDeadline(t *testing.T) {
 			for calls := 0; ctx.Err() == nil; calls++ {
 				require.Less(t, calls, 100, "%s lets no time pass", name)
 				require.Equal(t, loss, call(ctx), "%s hides the loss", name)
-				etcdtest.Settle() // the timer of ctx may be due
+				synctest.Wait() // the timer of ctx may be due
 			}
+			require.ErrorIs(t, call(ctx), context.DeadlineExceeded, name)
 			cancel()
 		}
 	})
