@@ -102,6 +102,26 @@ func TestLosersOverAnotherKeyLetOthersCommit(t *testing.T) {
 	}
 }
 
+// Another process writes the counter more often than the losers can run, and this one keeps their second key busy.
+func TestSlowLosersOverTwoBusyKeysLetOthersCommit(t *testing.T) {
+	t.Parallel()
+	m := mix{
+		kinds:  []row{with(), with(keys(price), goroutines(4))},
+		losers: losers{row: with(keys(both), goroutines(4), work(15*ms)), over: counter, every: 23 * ms},
+	}
+	virtual.Run(t, virtual.Options{Seed: *seed}, func(b *virtual.Bubble) {
+		m.run(b, library.Here, "two keys", func(_ int, s *service) {
+			if s.shared == price {
+				time.Sleep(100 * ms)
+				s.share(800, s.goroutines, new(atomic.Int64))
+				return
+			}
+			increments := s.serve(arrivals{name: "increments", perSecond: 30, timeout: time.Second})
+			assert.Less(b.T(), increments.missed, 5.0, "missed deadlines, of 100")
+		})
+	})
+}
+
 // waitFarFrom is waitBeside for the same transaction in a process that is a third farther from the server.
 func waitFarFrom(busy *service) time.Duration {
 	farther := busy.row
