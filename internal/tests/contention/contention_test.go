@@ -2,7 +2,6 @@ package contention
 
 import (
 	"flag"
-	"fmt"
 	"runtime/debug"
 	"slices"
 	"testing"
@@ -14,7 +13,7 @@ import (
 
 var (
 	all  = flag.Bool("all", false, "play all rows and mixes instead of the sample")
-	seed = flag.Uint64("seed", 1, "of the arrivals, the network and the combinations")
+	seed = flag.Uint64("seed", 1, "chooses the combinations, and the seeds of the arrivals and the network")
 )
 
 func TestRows(t *testing.T) {
@@ -28,7 +27,7 @@ func TestRows(t *testing.T) {
 	for _, m := range played {
 		t.Run(m.name, func(t *testing.T) {
 			t.Parallel()
-			upstream, here := play(t, m)
+			upstream, here := average(t, m)
 			for kind, r := range m.kinds {
 				t.Run(string(r.shared), func(t *testing.T) {
 					report(t, r, upstream[kind], here[kind])
@@ -45,21 +44,46 @@ type result struct {
 	steady, overload outcome
 }
 
-// steadyPlays is over how many bursts the steady load is averaged. In a single one, luck decides about as many
-// deadlines as the rules allow.
-const steadyPlays = 3
+// plays is over how many seeds a row is judged. With a single one, luck decides about as much as the rules allow.
+const plays = 3
 
-// addShare adds one of those plays to their average.
+// average plays a mix with each of the seeds, and returns the average results of each kind.
+func average(t *testing.T, m mix) (upstream, here []result) {
+	upstream, here = make([]result, len(m.kinds)), make([]result, len(m.kinds))
+	for i := range uint64(plays) {
+		theirs, ours := play(t, m, *seed*plays+i)
+		for kind := range m.kinds {
+			upstream[kind].addShare(theirs[kind])
+			here[kind].addShare(ours[kind])
+		}
+	}
+	return upstream, here
+}
+
+// addShare adds one of the plays to their average.
+func (r *result) addShare(play result) {
+	r.loop.addShare(play.loop)
+	r.burst.addShare(play.burst)
+	r.steady.addShare(play.steady)
+	r.overload.addShare(play.overload)
+}
+
+func (p *pace) addShare(play pace) {
+	p.perSecond += play.perSecond / plays
+	p.requests += play.requests / plays
+	p.slowest += play.slowest / plays
+}
+
 func (o *outcome) addShare(play outcome) {
-	o.missed += play.missed / steadyPlays
-	o.settled += play.settled / steadyPlays
+	o.missed += play.missed / plays
+	o.settled += play.settled / plays
 }
 
 // play returns the results of each kind.
-func play(t *testing.T, m mix) (upstream, here []result) {
+func play(t *testing.T, m mix, seed uint64) (upstream, here []result) {
 	kinds := len(m.kinds)
 	upstream, here = make([]result, kinds), make([]result, kinds)
-	virtual.Run(t, virtual.Options{Seed: *seed}, func(b *virtual.Bubble) {
+	virtual.Run(t, virtual.Options{Seed: seed}, func(b *virtual.Bubble) {
 		compare := func(name string, load func(kind int, s *service, r *result)) {
 			m.run(b, library.Upstream, name, func(kind int, s *service) { load(kind, s, &upstream[kind]) })
 			m.run(b, library.Here, name, func(kind int, s *service) { load(kind, s, &here[kind]) })
@@ -76,14 +100,9 @@ func play(t *testing.T, m mix) (upstream, here []result) {
 			timeout[kind] = s.alone() + seconds(24/capacity[kind])
 		})
 
-		for play := range steadyPlays {
-			name := fmt.Sprint("steady", play)
-			compare(name, func(kind int, s *service, r *result) {
-				steady := arrivals{name: name, burst: 20, perSecond: 0.7 * capacity[kind], timeout: timeout[kind]}
-				r.steady.addShare(s.serve(steady))
-			})
-		}
-
+		compare("steady", func(kind int, s *service, r *result) {
+			r.steady = s.serve(arrivals{name: "steady", burst: 20, perSecond: 0.7 * capacity[kind], timeout: timeout[kind]})
+		})
 		compare("overload", func(kind int, s *service, r *result) {
 			r.overload = s.serve(arrivals{name: "arrivals", perSecond: 1.5 * capacity[kind], timeout: timeout[kind]})
 		})
