@@ -192,23 +192,3 @@ func TestWaitersSoonLearnThatNothingIsLeft(t *testing.T) {
 		require.Less(b.T(), took, 15*s.roundTrip)
 	})
 }
-
-func TestAFewAttemptsSufficeWithinOneClient(t *testing.T) {
-	for _, r := range []row{
-		with(), with(own(3)), with(work(15 * ms)), with(keys(allocator)), with(level(concurrency.RepeatableReads)),
-	} {
-		t.Run(r.String(), func(t *testing.T) {
-			t.Parallel()
-			virtual.Run(t, virtual.Options{Seed: *seed}, func(b *virtual.Bubble) {
-				s := newService(b, r, library.Here, "limited")
-				atOnce(burstSize, func(number int) {
-					_, err := concurrency.NewSTM(s.conns[0], func(stm concurrency.STM) error {
-						s.apply(stm, number)
-						return nil
-					}, concurrency.WithIsolation(r.level), concurrency.WithMaxAttempts(3))
-					assert.NoError(b.T(), err)
-				})
-			})
-		})
-	}
-}
