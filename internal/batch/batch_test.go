@@ -142,9 +142,13 @@ func TestBatcher_FullBatchDoesNotWait(t *testing.T) {
 
 func TestBatcher_LoneCall(t *testing.T) {
 	runBusy(t, func(t *testing.T, f *fixture) {
-		f.calls.Store(0)
-		require.NoError(t, f.Do(context.WithValue(t.Context(), caller{}, "lone"), f.put("a/")).Err)
-		require.Equal(t, "lone", f.caller)
+		for _, inFlight := range []int64{0, maxAloneIfSeen} {
+			f.calls.Store(inFlight)
+			name := fmt.Sprint("beside ", inFlight)
+			require.NoError(t, f.Do(context.WithValue(t.Context(), caller{}, name), f.put("a/")).Err)
+			require.Equal(t, name, f.caller)
+			require.Equal(t, 1, f.inFlight, "only the stuck request is left")
+		}
 	})
 }
 

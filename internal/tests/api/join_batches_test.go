@@ -134,7 +134,7 @@ func TestSharing_NotIfTheProgramCouldTell(t *testing.T) {
 func TestSharing_FewCallsSendTheSameRequests(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		shapes := func(p *process) (all []string) {
-			holders := lockAll(t, t.Context(), 8, on(session(t, p.client), lockOf))
+			holders := lockAll(t, t.Context(), 2, on(session(t, p.client), lockOf))
 			together(len(holders), func(i int) { assert.NoError(t, holders[i].giveBack(t.Context())) })
 			txns, _ := p.sent()
 			for _, txn := range txns {
@@ -144,6 +144,52 @@ func TestSharing_FewCallsSendTheSameRequests(t *testing.T) {
 		}
 		require.Equal(t, shapes(s.process("seen")), shapes(s.unseenProcess()))
 	})
+}
+
+// sharedByFew has n calls take and release locks a number of times, and returns how many of their joins were shared.
+func sharedByFew(t *testing.T, p *process, n int, do func(name string) error) int {
+	require.NoError(t, do("first")) // opens the session of a Locks
+	p.sent()
+	for range 20 {
+		together(n, func(i int) { assert.NoError(t, do(fmt.Sprint("orders/", i))) })
+	}
+	return len(p.shared())
+}
+
+func TestSharing_BeginsWithFewCalls(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.unseenProcess()
+		own, locks := session(t, p.client), openLocks(t, p.client)
+		for kind, do := range map[string]func(name string) error{
+			"Mutex": func(name string) error { return concurrency.NewMutex(own, name).Do(t.Context(), context.Cause) },
+			"Locks": func(name string) error { return locks.Do(t.Context(), name, noWork) },
+		} {
+			require.Zero(t, sharedByFew(t, p, 2, do), kind)
+			require.NotZero(t, sharedByFew(t, p, 8, do), kind)
+		}
+	})
+}
+
+func TestSharing_EightCallsOfALocksGoAloneIfTheProgramCouldTell(t *testing.T) {
+	t.Parallel()
+	for name, open := range map[string]func(*service) *process{
+		"Interceptor": func(s *service) *process { return s.process("seen") },
+		"WrappedKV": func(s *service) *process {
+			p := s.unseenProcess()
+			p.client.KV = struct{ clientv3.KV }{p.client.KV}
+			return p
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runService(t, func(t *testing.T, s *service) {
+				p := open(s)
+				locks := openLocks(t, p.client)
+				do := func(name string) error { return locks.Do(t.Context(), name, noWork) }
+				require.Zero(t, sharedByFew(t, p, 8, do))
+				require.NotZero(t, sharedByFew(t, p, burst, do))
+			})
+		})
+	}
 }
 
 func TestSharing_NotWithoutAConnection(t *testing.T) {
