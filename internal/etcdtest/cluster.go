@@ -406,7 +406,7 @@ func (c *Cluster) Watchers() (int, error) {
 	}
 	total := 0
 	for _, i := range running {
-		n, err := watchers(c.Endpoint(i))
+		n, err := c.Metric(i, "etcd_debugging_mvcc_watcher_total")
 		if err != nil {
 			return 0, err
 		}
@@ -430,9 +430,9 @@ func (c *Cluster) WaitWatchers(tb testing.TB, n int) {
 	}
 }
 
-// watchers reads the count of watchers from the metrics of one member.
-func watchers(endpoint string) (int, error) {
-	const name = "\netcd_debugging_mvcc_watcher_total "
+// Metric reads a whole number without labels from the metrics of member i.
+func (c *Cluster) Metric(i int, name string) (int, error) {
+	endpoint := c.Endpoint(i)
 	client := &http.Client{
 		Timeout:   bound,
 		Transport: &http.Transport{DisableKeepAlives: true}, // leaves no connection behind
@@ -446,9 +446,9 @@ func watchers(endpoint string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	_, after, found := strings.Cut(string(body), name)
+	_, after, found := strings.Cut(string(body), "\n"+name+" ")
 	if !found {
-		return 0, fmt.Errorf("etcdtest: %s has no count of watchers", endpoint)
+		return 0, fmt.Errorf("etcdtest: %s has no metric %s", endpoint, name)
 	}
 	value, _, _ := strings.Cut(after, "\n")
 	return strconv.Atoi(value)
