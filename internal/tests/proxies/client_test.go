@@ -18,8 +18,8 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
-// openSession opens a session with the page's TTL on a new client. The other settings are those of the guide.
-func openSession(t *testing.T, address string, opts ...grpc.DialOption) *concurrency.Session {
+// connect returns a client with the settings of the guide.
+func connect(t *testing.T, address string, opts ...grpc.DialOption) *clientv3.Client {
 	t.Helper()
 	config := etcdtest.ClientConfig(address)
 	config.DialTimeout = 5 * time.Second
@@ -29,7 +29,12 @@ func openSession(t *testing.T, address string, opts ...grpc.DialOption) *concurr
 	client, err := clientv3.New(config)
 	require.NoError(t, err)
 	t.Cleanup(func() { client.Close() })
+	return client
+}
 
+// openSession opens a session with the page's TTL and the guide's margin.
+func openSession(t *testing.T, client *clientv3.Client) *concurrency.Session {
+	t.Helper()
 	session, err := concurrency.NewSession(client, concurrency.WithTTL(documentedTTL(t)), concurrency.WithSafetyMargin(5*time.Second))
 	require.NoError(t, err)
 	return session

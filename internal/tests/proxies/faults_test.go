@@ -13,7 +13,7 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
-// fault is what happens to the victim, which is the member that renews the holder's lease.
+// fault is what happens to the victim, which is a member that the client uses.
 type fault struct {
 	name   string
 	inject func(t *testing.T, cluster *etcdtest.Cluster, victim int) (repair func() error)
@@ -26,6 +26,16 @@ var faults = []fault{
 	{name: "frozen leader", inject: freeze, leads: true, hangs: true},
 	{name: "frozen follower", inject: freeze, hangs: true},
 	{name: "full store", inject: fill},
+}
+
+// prepare makes the victim the leader or a follower.
+func (f fault) prepare(t *testing.T, cluster *etcdtest.Cluster, victim int) {
+	t.Helper()
+	leader := victim
+	if !f.leads {
+		leader = (victim + 1) % members
+	}
+	require.NoError(t, cluster.MoveLeader(leader))
 }
 
 func kill(_ *testing.T, cluster *etcdtest.Cluster, victim int) (repair func() error) {

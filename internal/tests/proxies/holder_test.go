@@ -3,11 +3,8 @@
 package proxies
 
 import (
-	"cmp"
 	"context"
-	"os"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -19,23 +16,7 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
-const members = 3
-
-func TestHolderKeepsItsLock(t *testing.T) {
-	// An embedded member can't be frozen.
-	t.Setenv("ETCD_BINARY", cmp.Or(os.Getenv("ETCD_BINARY"), "etcd"))
-
-	// The cases mostly wait, and t.Parallel would run only one for each core.
-	var cases sync.WaitGroup
-	for _, p := range proxies {
-		for _, f := range faults {
-			cases.Go(func() {
-				t.Run(p.name+"/"+f.name, func(t *testing.T) { holdThrough(t, p, f) })
-			})
-		}
-	}
-	cases.Wait()
-}
+func TestHolderKeepsItsLock(t *testing.T) { eachCase(t, holdThrough) }
 
 // holdThrough holds a lock behind a proxy while a fault outlasts the TTL, and then hands it to a waiter.
 func holdThrough(t *testing.T, p proxy, f fault) {
@@ -43,16 +24,16 @@ func holdThrough(t *testing.T, p proxy, f fault) {
 	address := p.start(t, cluster.Endpoints())
 
 	var renewer atomic.Uint64
-	session := openSession(t, address, recordRenewer(&renewer))
+	session := openSession(t, connect(t, address, recordRenewer(&renewer)))
 	holder := concurrency.NewMutex(session, "lock")
 	require.NoError(t, holder.Lock(t.Context()))
 	held := holder.Ctx()
 
-	waiter := concurrency.NewMutex(openSession(t, address), "lock")
+	waiter := concurrency.NewMutex(openSession(t, connect(t, address)), "lock")
 	waiting := etcdtest.Go(func() error { return waiter.Lock(t.Context()) })
 	queue := etcdtest.WaitKeys(t, session.Client(), "lock/", 2)
 
-	victim := chooseVictim(t, cluster, &renewer, f.leads)
+	victim := chooseVictim(t, cluster, &renewer, f)
 	repair := f.inject(t, cluster, victim)
 	began := time.Now()
 	select {
@@ -79,7 +60,7 @@ func holdThrough(t *testing.T, p proxy, f fault) {
 }
 
 // chooseVictim returns the member that renews the holder's lease, after making it the leader or a follower.
-func chooseVictim(t *testing.T, cluster *etcdtest.Cluster, renewer *atomic.Uint64, leads bool) int {
+func chooseVictim(t *testing.T, cluster *etcdtest.Cluster, renewer *atomic.Uint64, f fault) int {
 	t.Helper()
 	ids := memberIDs(t, cluster)
 	nextRenewer := func() int {
@@ -89,12 +70,7 @@ func chooseVictim(t *testing.T, cluster *etcdtest.Cluster, renewer *atomic.Uint6
 	}
 
 	victim := nextRenewer()
-	leader := victim
-	if !leads {
-		leader = (victim + 1) % members
-	}
-	require.NoError(t, cluster.MoveLeader(leader))
-
+	f.prepare(t, cluster, victim)
 	require.Equal(t, victim, nextRenewer(), "the renewals have moved, so the fault would miss the holder")
 	return victim
 }
