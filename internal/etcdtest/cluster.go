@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 
@@ -41,6 +42,7 @@ type settings struct {
 	members   int
 	fsync     bool
 	proxies   bool
+	tls       *transport.TLSInfo // nil without TLS
 	config    func(i int, cfg *embed.Config)
 }
 
@@ -64,6 +66,14 @@ func Fsync(on bool) Option {
 // that they can be parted: see [Cluster.Link]. A binary is run without.
 func PeerProxies() Option {
 	return func(s *settings) { s.proxies = true }
+}
+
+// TLS makes each member also listen at one of [Cluster.TLSEndpoints], where it shows the certificate and key in
+// certFile, and requires of clients a certificate that caFile vouches for. The other endpoints stay without TLS.
+func TLS(certFile, caFile string) Option {
+	return func(s *settings) {
+		s.tls = &transport.TLSInfo{CertFile: certFile, KeyFile: certFile, TrustedCAFile: caFile, ClientCertAuth: true}
+	}
 }
 
 // MaxTxnOps sets the servers' limit on the operations of a transaction.
@@ -94,6 +104,7 @@ type Cluster struct {
 type member struct {
 	name, dir    string
 	client, peer string        // URLs at which it is reached
+	secure       string        // URL for clients with TLS, if there are any
 	listen       string        // URL at which it listens for its peers
 	links        *fault.Links  // to it, from its peers; nil without proxies
 	id           atomic.Uint64 // as etcd calls it
@@ -184,6 +195,15 @@ func (c *Cluster) Endpoints() []string {
 	endpoints := make([]string, len(c.members))
 	for i, m := range c.members {
 		endpoints[i] = m.client
+	}
+	return endpoints
+}
+
+// TLSEndpoints are the URLs at which the members serve clients with the option [TLS].
+func (c *Cluster) TLSEndpoints() []string {
+	endpoints := make([]string, len(c.members))
+	for i, m := range c.members {
+		endpoints[i] = m.secure
 	}
 	return endpoints
 }
@@ -474,6 +494,14 @@ func (c *Cluster) start() error {
 			peer:   urls[2*i+1],
 			listen: urls[2*i+1],
 		})
+	}
+	if c.tls != nil {
+		if urls, err = freeURLs(len(c.members)); err != nil {
+			return err
+		}
+		for i, m := range c.members {
+			m.secure = strings.Replace(urls[i], "http:", "https:", 1)
+		}
 	}
 	if c.proxies && c.Embedded() {
 		if err := c.connect(); err != nil {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 
@@ -106,6 +107,27 @@ func TestMutedLeaderFollows(t *testing.T) {
 	stuck(t, client, "k", "nobody hears what it proposes")
 	require.NoError(t, c.Rejoin(leader))
 	put(t, client, "k")
+}
+
+func TestTLS(t *testing.T) {
+	cert, key, err := etcdtest.SelfSigned("etcd")
+	require.NoError(t, err)
+	file, ca := filepath.Join(t.TempDir(), "etcd.pem"), filepath.Join(t.TempDir(), "ca.pem")
+	require.NoError(t, os.WriteFile(ca, cert, 0o600))
+	require.NoError(t, os.WriteFile(file, append(cert, key...), 0o600))
+	c := etcdtest.New(t, etcdtest.TLS(file, ca))
+	dial := func(info transport.TLSInfo) *clientv3.Client {
+		config := etcdtest.ClientConfig(c.TLSEndpoints()...)
+		config.TLS, err = info.ClientConfig()
+		require.NoError(t, err)
+		client, err := clientv3.New(config)
+		require.NoError(t, err)
+		t.Cleanup(func() { client.Close() })
+		return client
+	}
+
+	put(t, dial(transport.TLSInfo{TrustedCAFile: ca, CertFile: file, KeyFile: file}), "k")
+	stuck(t, dial(transport.TLSInfo{TrustedCAFile: ca}), "k", "the client has no certificate")
 }
 
 func TestFsync(t *testing.T) {

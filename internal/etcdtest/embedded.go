@@ -2,17 +2,10 @@ package etcdtest
 
 import (
 	"cmp"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
-	"crypto/x509"
-	"encoding/pem"
-	"math/big"
 	"net/url"
 	"os"
 	"path/filepath"
 	"testing"
-	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -62,6 +55,13 @@ func (c *Cluster) launchEmbedded(i int) (server, error) {
 			CertFile: c.certFile(), KeyFile: c.certFile(), InsecureSkipVerify: true, ServerName: m.name,
 		}
 	}
+	if c.tls != nil {
+		secure, err := url.Parse(m.secure)
+		if err != nil {
+			return nil, err
+		}
+		cfg.ListenClientUrls, cfg.ClientTLSInfo = append(cfg.ListenClientUrls, *secure), *c.tls
+	}
 	cfg.MaxTxnOps = cmp.Or(c.maxTxnOps, cfg.MaxTxnOps)
 	if c.config != nil {
 		c.config(i, cfg)
@@ -82,27 +82,12 @@ func (c *Cluster) launchEmbedded(i int) (server, error) {
 // certFile has the key and the certificate of all members, which nobody checks.
 func (c *Cluster) certFile() string { return filepath.Join(c.dir, "peers.pem") }
 
-// writeCert makes a certificate of the kind that costs least: members that part and meet
-// again shake hands often.
 func (c *Cluster) writeCert() error {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	cert, key, err := SelfSigned("peer")
 	if err != nil {
 		return err
 	}
-	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().AddDate(1, 0, 0)}
-	cert, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
-	if err != nil {
-		return err
-	}
-	der, err := x509.MarshalPKCS8PrivateKey(key)
-	if err != nil {
-		return err
-	}
-	both := append(
-		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}),
-		pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert})...,
-	)
-	return os.WriteFile(c.certFile(), both, 0o600)
+	return os.WriteFile(c.certFile(), append(cert, key...), 0o600)
 }
 
 func (e *embedded) stop() {

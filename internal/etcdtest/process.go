@@ -27,7 +27,6 @@ func (c *Cluster) launchProcess(i int) (server, error) {
 	args := []string{
 		"--name=" + m.name,
 		"--data-dir=" + m.dir,
-		"--listen-client-urls=" + m.client,
 		"--advertise-client-urls=" + m.client,
 		"--listen-peer-urls=" + m.listen,
 		"--initial-advertise-peer-urls=" + m.peer,
@@ -37,6 +36,13 @@ func (c *Cluster) launchProcess(i int) (server, error) {
 		"--logger=zap",
 		"--log-level=warn",
 	}
+	clientURLs := m.client
+	if c.tls != nil {
+		clientURLs += "," + m.secure
+		args = append(args, "--cert-file="+c.tls.CertFile, "--key-file="+c.tls.KeyFile,
+			"--trusted-ca-file="+c.tls.TrustedCAFile, "--client-cert-auth")
+	}
+	args = append(args, "--listen-client-urls="+clientURLs)
 	if c.maxTxnOps > 0 {
 		args = append(args, fmt.Sprint("--max-txn-ops=", c.maxTxnOps))
 	}
