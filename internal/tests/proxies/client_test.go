@@ -15,13 +15,11 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/failover"
-	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
-// connect returns a client with the settings of the guide.
-func connect(t *testing.T, address string, opts ...grpc.DialOption) *clientv3.Client {
+// connect adds the settings of the guide to config, and returns a client.
+func connect(t *testing.T, config clientv3.Config, opts ...grpc.DialOption) *clientv3.Client {
 	t.Helper()
-	config := etcdtest.ClientConfig(address)
 	config.DialTimeout = 5 * time.Second
 	config.DialKeepAliveTime = 10 * time.Second
 	config.DialKeepAliveTimeout = 5 * time.Second

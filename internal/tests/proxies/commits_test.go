@@ -20,11 +20,11 @@ func TestCommitsAreAppliedOnce(t *testing.T) { eachCase(t, payThrough) }
 
 // payThrough makes payments behind a proxy before, during and after a fault. The fault begins when the victim has
 // applied commits whose responses have not reached the proxy.
-func payThrough(t *testing.T, p proxy, f fault) {
-	cluster := etcdtest.New(t, etcdtest.Members(members))
-	links, endpoints := linkTo(t, cluster.Endpoints())
-	client := connect(t, p.start(t, endpoints))
-	if p.checksHealth {
+func payThrough(t *testing.T, s setup, f fault) {
+	cluster := s.cluster
+	links, endpoints := linkTo(t, s.endpoints)
+	client := connect(t, s.startProxy(t, endpoints))
+	if s.proxy.checksHealth {
 		waitChecked(t, cluster)
 	}
 

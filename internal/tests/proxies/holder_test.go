@@ -19,17 +19,16 @@ import (
 func TestHolderKeepsItsLock(t *testing.T) { eachCase(t, holdThrough) }
 
 // holdThrough holds a lock behind a proxy while a fault outlasts the TTL, and then hands it to a waiter.
-func holdThrough(t *testing.T, p proxy, f fault) {
-	cluster := etcdtest.New(t, etcdtest.Members(members))
-	address := p.start(t, cluster.Endpoints())
+func holdThrough(t *testing.T, s setup, f fault) {
+	cluster, config := s.cluster, s.startProxy(t, s.endpoints)
 
 	var renewer atomic.Uint64
-	session := openSession(t, connect(t, address, recordRenewer(&renewer)))
+	session := openSession(t, connect(t, config, recordRenewer(&renewer)))
 	holder := concurrency.NewMutex(session, "lock")
 	require.NoError(t, holder.Lock(t.Context()))
 	held := holder.Ctx()
 
-	waiter := concurrency.NewMutex(openSession(t, connect(t, address)), "lock")
+	waiter := concurrency.NewMutex(openSession(t, connect(t, config)), "lock")
 	waiting := etcdtest.Go(func() error { return waiter.Lock(t.Context()) })
 	queue := etcdtest.WaitKeys(t, session.Client(), "lock/", 2)
 
@@ -46,11 +45,14 @@ func holdThrough(t *testing.T, p proxy, f fault) {
 	survivor := cluster.MemberClient(t, (victim+1)%members)
 	require.Equal(t, queue, etcdtest.Keys(t, survivor, "lock/"))
 
-	failed := failedReads(t, session.Client())
-	if f.hangs && !p.checksHealth {
-		require.NotZero(t, failed, "the page says that requests still go to a frozen member")
-	} else {
-		require.Zero(t, failed, "reads still fail")
+	switch client := session.Client(); {
+	case !f.hangs || s.proxy.checksHealth:
+		require.Zero(t, failedReads(t, client), "reads still fail")
+	case s.certs == "":
+		require.NotZero(t, failedReads(t, client), "the page says that requests still go to a frozen member")
+	default:
+		// Each read that fails uses up a connection, and new ones fail in the handshake.
+		etcdtest.Eventually(t, func() bool { return failedReads(t, client) == 0 }, "no connection to the frozen member is left")
 	}
 
 	require.NoError(t, repair())

@@ -34,15 +34,34 @@ func documentedTTL(t *testing.T) int {
 	return ttl
 }
 
-// documentedBlock returns the page's block for a proxy, with the addresses of the test in place of the page's.
-func documentedBlock(t *testing.T, name, listen string, endpoints []string) string {
+// documentedBlock returns the page's block for a proxy.
+func documentedBlock(t *testing.T, name string) string {
+	t.Helper()
+	return documented(t, "(?s)```"+name+"\n(.*?)```")
+}
+
+// withTLS applies the diff that follows the proxy's block on the page, with the files of c in place of the page's.
+func withTLS(t *testing.T, block, name string, c certs) string {
+	t.Helper()
+	diff := documented(t, "(?s)```"+name+"\n.*?```diff\n(.*?)```")
+	sign := regexp.MustCompile(`(?m)^[-+]`)
+	for hunk := range strings.SplitSeq(strings.TrimSpace(diff), "\n\n") {
+		removed, added, _ := strings.Cut(hunk, "\n+")
+		removed, added = sign.ReplaceAllString(removed, ""), sign.ReplaceAllString(added, "")
+		require.Equal(t, 1, strings.Count(block, removed), "matches of %q in the block", removed)
+		block = strings.Replace(block, removed, added, 1)
+	}
+	return strings.ReplaceAll(block, "/etc/etcd", string(c))
+}
+
+// withAddresses puts the addresses of the test in place of the page's.
+func withAddresses(t *testing.T, block, listen string, endpoints []string) string {
 	t.Helper()
 	addresses := map[string]string{"192.0.2.10:2379": listen}
 	for i, endpoint := range endpoints {
-		addresses[fmt.Sprintf("192.0.2.%d:2379", i+1)] = strings.TrimPrefix(endpoint, "http://")
+		_, addresses[fmt.Sprintf("192.0.2.%d:2379", i+1)], _ = strings.Cut(endpoint, "://")
 	}
 
-	block := documented(t, "(?s)```"+name+"\n(.*?)```")
 	block = regexp.MustCompile(`\S*:\d+`).ReplaceAllStringFunc(block, func(address string) string {
 		require.Contains(t, addresses, address, "the block has an unknown or repeated address")
 		replacement := addresses[address]

@@ -54,11 +54,10 @@ http {
 }
 `
 
-// start runs the proxy in front of the endpoints until the test ends, and returns its address.
-func (p proxy) start(t *testing.T, endpoints []string) string {
+// start runs the proxy with a block until the test ends, and returns when it listens at address.
+func (p proxy) start(t *testing.T, block, address string) {
 	t.Helper()
-	address, dir := etcdtest.FreeAddress(t), t.TempDir()
-	block := documentedBlock(t, p.name, address, endpoints)
+	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "etcd.conf"), []byte(block), 0o600))
 	for name, text := range p.files {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
@@ -90,5 +89,4 @@ func (p proxy) start(t *testing.T, endpoints []string) string {
 		}
 		return err == nil
 	}, "%s listens", p.name)
-	return address
 }
