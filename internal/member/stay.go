@@ -119,24 +119,19 @@ func (p *pending) stop() (overdue bool) {
 	return !p.overdue.Stop()
 }
 
-// noteLatency tells the stay how long the response has taken, even if it is a refusal.
-func (p *pending) noteLatency(err error) {
-	code := status.Code(err)
-	gaveUp := code == codes.Canceled || code == codes.DeadlineExceeded
-	if !gaveUp {
-		p.stay.patience.noteResponse(time.Since(p.sent))
-	}
-}
-
 // end records the result of the request.
 func (p *pending) end(err error) {
 	st, overdue := p.stay, p.stop()
-	p.noteLatency(err)
+
+	code := status.Code(err)
+	if gaveUp := code == codes.Canceled || code == codes.DeadlineExceeded; !gaveUp {
+		st.patience.noteResponse(time.Since(p.sent)) // even if it is a refusal
+	}
 
 	switch {
 	case err == nil:
 		st.usual.Store((7*st.usual.Load() + int64(time.Since(p.sent))) / 8)
-	case status.Code(err) == codes.DeadlineExceeded && (!overdue || p.stalled == nil), // the caller may have left it too little time
+	case code == codes.DeadlineExceeded && (!overdue || p.stalled == nil), // the caller may have left it too little time
 		p.stalled == nil && overdue && memberAtFault(err): // the server's own timeout may be too short for a lengthy request
 		st.suspect()
 	case memberAtFault(err):
