@@ -24,17 +24,6 @@ const (
 	sharesUnseen
 )
 
-// batcher returns the batcher for a request, or nil if that has to go alone.
-func (s *Session) batcher(via sharing) *batch.Batcher {
-	switch {
-	case via == sharesInGroup:
-		return &s.group.batcher
-	case via == sharesUnseen && s.MustLease().Conn().Unseen():
-		return s.mutexes
-	}
-	return nil
-}
-
 // call returns a call that applies the operations if the guards are true.
 func (p participant) call(ops []rawclient.Op, guards ...rawclient.Guard) batch.Call {
 	call := batch.Call{Lease: p.lease(), Prefix: p.prefix, Guards: guards, Ops: ops}
@@ -46,8 +35,11 @@ func (p participant) call(ops []rawclient.Op, guards ...rawclient.Guard) batch.C
 
 // send sends the call, together with others if it may.
 func (s *Session) send(ctx context.Context, via sharing, call batch.Call) batch.Result {
-	if b := s.batcher(via); b != nil {
-		return b.Do(ctx, call)
+	switch {
+	case via == sharesInGroup:
+		return s.group.batcher.Do(ctx, call)
+	case via == sharesUnseen && s.MustLease().Conn().Unseen():
+		return s.mutexes.Do(ctx, call)
 	}
 	return batch.Alone(ctx, call)
 }
