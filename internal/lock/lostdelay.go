@@ -29,7 +29,8 @@ func (s *Session) DelayIfLost(ctx context.Context) (delay func()) {
 	}
 
 	contexts.MustExist(ctx)
-	if s.lostCalls.Add(1) <= promptLostCalls {
+	calls := s.lostCalls.Add(1)
+	if calls <= promptLostCalls {
 		return func() {}
 	}
 	return func() { retry.Sleep(ctx, lostCallDelay) }
