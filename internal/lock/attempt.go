@@ -58,7 +58,8 @@ func (a *attempt) join(ctx context.Context) (err error) {
 	adopted := a.lease().AdoptedAt() != 0
 	switch {
 	case adopted && (err == ErrLocked || a.mayHideInherited(a.queue)):
-		a.search(ctx).wait(ctx, a.lease())
+		found, _ := a.search(ctx)
+		found.wait(ctx, a.lease())
 	case a.txn.onlyIfFree && !a.queue.complete: // a call that waits plans this search itself
 		a.searchLater()
 	}

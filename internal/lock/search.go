@@ -12,13 +12,9 @@ import (
 
 // search reads all our keys in the participant's queues, and deletes the leftovers among them in the
 // background. A call needs it if it may not have seen them, because it reads only a part of a long queue.
-func (p participant) search(ctx context.Context) cleanups {
-	all, _ := p.trySearch(ctx) // a call that waits behind keys that it has not seen plans another search
-	return all
-}
-
-// trySearch is like search, but also reports whether a read has failed.
-func (p participant) trySearch(ctx context.Context) (all cleanups, failed bool) {
+//
+// A call may ignore that a read has failed, because it plans another search if it waits behind keys that it has not seen.
+func (p participant) search(ctx context.Context) (all cleanups, failed bool) {
 	ranges := p.leaseRanges()
 	if p.session.group.size() > 1 { // one read of the whole queue costs less than one for each lease
 		ranges = nil
@@ -89,7 +85,7 @@ func (p participant) searchLater() *plannedSearch {
 
 func (s *plannedSearch) run(p participant) {
 	failed := false
-	<-p.lease().Go(func(ctx context.Context) { _, failed = p.trySearch(ctx) })
+	<-p.lease().Go(func(ctx context.Context) { _, failed = p.search(ctx) })
 
 	s.all.mu.Lock()
 	defer s.all.mu.Unlock()
