@@ -333,6 +333,33 @@ func TestSharing_EachCallHearsOfARetry(t *testing.T) {
 	})
 }
 
+func TestSharing_EachOfEightCallsOfALocksHearsOfARetry(t *testing.T) {
+	type caller struct{}
+	runService(t, func(t *testing.T, s *service) {
+		var told sync.Map
+		trace := &concurrency.Trace{Repeated: func(e concurrency.CallEvent) { told.Store(e.Ctx.Value(caller{}), true) }}
+		p := s.unseenProcess()
+		locks := openLocks(t, p.client, concurrency.WithTrace(trace))
+		require.NoError(t, locks.Do(t.Context(), "first", noWork))
+
+		const rounds, calls = 10, 8
+		for round := range rounds {
+			time.AfterFunc(500*time.Microsecond, p.network.Cut)
+			together(calls, func(i int) {
+				ctx := context.WithValue(t.Context(), caller{}, round*calls+i)
+				assert.NoError(t, locks.Do(ctx, fmt.Sprint("orders/", i), noWork))
+			})
+			s.Sleep(10 * time.Second)
+		}
+
+		require.NotEmpty(t, p.shared())
+		for number := range rounds * calls {
+			_, ok := told.Load(number)
+			require.True(t, ok, "call %d", number)
+		}
+	})
+}
+
 func TestSharing_JoinsOnAFullStoreHideNoLoss(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		own, full := session(t, s.unseenProcess().client), make(chan struct{})
