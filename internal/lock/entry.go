@@ -196,7 +196,7 @@ func (e *Entry) joinInPlaceOf(ctx context.Context, former *heldTicket) (applied 
 	case mustDelete:
 		e.cleanUp(e.queue.mine)
 	case accepted:
-		leftovers := e.cleanUpLeftovers(ctx, e.queue.ahead)
+		leftovers, _ := e.cleanUpLeftovers(ctx, e.queue.ahead)
 		if len(leftovers) == 0 {
 			e.setJoined()
 		}

@@ -97,13 +97,10 @@ func (p participant) judge(ctx context.Context, t Ticket) (decider participant, 
 
 // cleanUpLeftovers deletes the leftovers among the tickets in the background. It returns one cleanup
 // for each leftover, so an empty result means that there were none.
-func (p participant) cleanUpLeftovers(ctx context.Context, tickets []Ticket) cleanups {
-	all, _ := p.tryCleanUpLeftovers(ctx, tickets) // what blocks a call is also judged by its join, its read of the queue or a search
-	return all
-}
-
-// tryCleanUpLeftovers is like cleanUpLeftovers, but also returns the error of the first read that has failed.
-func (p participant) tryCleanUpLeftovers(ctx context.Context, tickets []Ticket) (all cleanups, failure error) {
+//
+// It also returns the error of the first read that has failed. Most callers may ignore that, because what blocks a
+// call is also judged by its join, its read of the queue or a search.
+func (p participant) cleanUpLeftovers(ctx context.Context, tickets []Ticket) (all cleanups, failure error) {
 	for _, t := range tickets {
 		decider, v, err := p.judge(ctx, t)
 		if failure == nil {
@@ -130,7 +127,7 @@ func (p participant) deleteLeftovers(ctx context.Context, tickets []Ticket) (del
 		if v == keep {
 			continue
 		}
-		p.cleanUpLeftovers(ctx, tickets[i+1:])
+		_, _ = p.cleanUpLeftovers(ctx, tickets[i+1:])
 		if d := p.singleKey().deleteNow(ctx, sharesNothing, decider, t, v); d.pending {
 			return false, cmp.Or(d.err, lease.ErrSessionExpired)
 		}

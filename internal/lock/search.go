@@ -25,7 +25,7 @@ func (p participant) search(ctx context.Context) (all cleanups, failed bool) {
 	// A server limits the operations in a request. It has accepted the join, which has two for each queue.
 	for some := range slices.Chunk(ranges, max(3, 2*len(p.prefixes()))) {
 		read, _, err := p.session.read(ctx, some, 0)
-		found, judgeErr := p.tryCleanUpLeftovers(ctx, ticketsOf(slices.Concat(read...)))
+		found, judgeErr := p.cleanUpLeftovers(ctx, ticketsOf(slices.Concat(read...)))
 		all = append(all, found...)
 		if err != nil || judgeErr != nil {
 			failed = true
