@@ -81,6 +81,25 @@ func TestLostSession_LoopReachesItsDeadline(t *testing.T) {
 	})
 }
 
+func TestLostSession_FormerLeaderProclaimsInALoop(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		elected := concurrency.NewElection(l.session, l.name)
+		require.NoError(t, elected.Campaign(t.Context(), "value"))
+		resumed := concurrency.ResumeElection(l.session, l.name, elected.Key(), elected.Rev())
+		revoke(t, l.outside, l.session)
+		<-l.session.Done()
+
+		for _, e := range []*concurrency.Election{elected, resumed} {
+			began := time.Now()
+			for range promptLostCalls + 10 {
+				require.Equal(t, concurrency.ErrElectionNotLeader, e.Proclaim(t.Context(), "other"))
+			}
+			require.GreaterOrEqual(t, time.Since(began), 10*lostCallDelay)
+		}
+	})
+}
+
 func TestLostSession_ManyGoroutines(t *testing.T) {
 	t.Parallel()
 	lostSessionTest(t, func(t *testing.T, l *lockTest) {
