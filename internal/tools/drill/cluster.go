@@ -11,6 +11,7 @@ import (
 
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/gateway"
 )
 
 const (
@@ -24,8 +25,8 @@ const (
 // A cluster is etcd with all that lies between it and its clients.
 type cluster struct {
 	*etcdtest.Cluster
-	proxies  []*fault.Proxy // by member
-	gateway  *gateway       // nil if clients use the proxies
+	proxies  []*fault.Proxy   // by member
+	gateway  *gateway.Gateway // nil if clients use the proxies
 	password string
 	victimID uint64
 }
@@ -76,7 +77,7 @@ func (c *cluster) prepare(ctx context.Context, e event) error {
 		}
 	}
 	if e.gateway {
-		c.gateway = newGateway(c.Endpoints())
+		c.gateway = gateway.New(c.Endpoints()...)
 	}
 	for m, endpoint := range c.Endpoints() {
 		proxy, err := fault.NewProxy(endpoint)
@@ -134,7 +135,7 @@ func (c *cluster) connect(ctx context.Context, opts []grpc.DialOption) (*clientv
 // addresses returns the endpoints that services know.
 func (c *cluster) addresses() (endpoints []string) {
 	if c.gateway != nil {
-		return []string{c.gateway.server.URL}
+		return []string{c.gateway.Endpoint()}
 	}
 	for _, p := range c.proxies {
 		endpoints = append(endpoints, p.Endpoint())
@@ -152,7 +153,7 @@ func (c *cluster) heal() error {
 
 func (c *cluster) close() {
 	if c.gateway != nil {
-		c.gateway.close()
+		c.gateway.Close()
 	}
 	for _, p := range c.proxies {
 		p.Close()

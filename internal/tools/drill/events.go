@@ -119,11 +119,11 @@ func pauseMembers(ctx context.Context, c *cluster, length time.Duration) error {
 // restartGateway does what clients see of a reverse proxy that restarts: it loses its backends, closes
 // its connections, and runs for a moment without routes.
 func restartGateway(ctx context.Context, c *cluster, _ time.Duration) error {
-	c.gateway.refuse(http.StatusBadGateway)
+	c.gateway.Refuse(http.StatusBadGateway)
 	retry.Sleep(ctx, time.Second/2)
-	c.gateway.refuse(http.StatusNotFound)
-	c.gateway.cut()
+	c.gateway.Refuse(http.StatusNotFound)
+	c.gateway.Cut()
 	retry.Sleep(ctx, time.Second/2)
-	c.gateway.accept()
+	c.gateway.Accept()
 	return nil
 }

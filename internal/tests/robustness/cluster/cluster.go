@@ -25,6 +25,7 @@ import (
 	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/gateway"
 	"example.com/etcd/concurrency/internal/tests/library"
 	"example.com/etcd/concurrency/internal/tests/robustness/workload"
 )
@@ -58,7 +59,7 @@ type Cluster struct {
 
 	etcd     *etcdtest.Cluster
 	started  atomic.Bool             // etcd is set
-	gateways []*gateway              // by member
+	gateways []*gateway.Gateway      // by member
 	all      []*connections          // of all clients but the operator and the guest
 	byNode   map[string]*connections // those of the nodes
 
@@ -89,7 +90,7 @@ func (c *Cluster) start() (err error) {
 		return err
 	}
 	for _, endpoint := range c.etcd.Endpoints() {
-		c.gateways = append(c.gateways, newGateway(endpoint))
+		c.gateways = append(c.gateways, gateway.New(endpoint))
 	}
 
 	var libs []library.Library
@@ -109,7 +110,7 @@ func (c *Cluster) Close() {
 		conns.close()
 	}
 	for _, g := range c.gateways {
-		g.close()
+		g.Close()
 	}
 	if c.etcd != nil {
 		c.etcd.Close()

@@ -36,7 +36,7 @@ func (c *Cluster) newConnections(route Route) (*connections, error) {
 	c.all = append(c.all, conns)
 	for m, target := range c.etcd.Endpoints() {
 		if route.Gateway {
-			target = c.gateways[m].server.URL
+			target = c.gateways[m].Endpoint()
 		}
 		proxy, err := fault.NewProxy(target)
 		if err != nil {

@@ -223,7 +223,7 @@ func (i injector) invalidateTokens(context.Context) (string, error) {
 }
 
 // refusals are the statuses of a gateway that has no backend or no route, or is overloaded.
-var refusals = []int64{
+var refusals = []int{
 	http.StatusNotFound, http.StatusTooManyRequests, http.StatusInternalServerError,
 	http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout,
 }
@@ -232,14 +232,14 @@ var refusals = []int64{
 func (i injector) refuseAtGateways(ctx context.Context) (string, error) {
 	status, restart := pick(i.rnd, refusals), some(i.rnd)
 	for _, g := range i.gateways {
-		g.status.Store(status)
+		g.Refuse(status)
 		if restart {
-			g.server.CloseClientConnections()
+			g.Cut()
 		}
 	}
 	i.last(ctx)
 	for _, g := range i.gateways {
-		g.status.Store(0)
+		g.Accept()
 	}
 	return fmt.Sprint("status ", status), nil
 }
@@ -248,12 +248,11 @@ func (i injector) refuseAtGateways(ctx context.Context) (string, error) {
 func (i injector) renewConnections(ctx context.Context) (string, error) {
 	every := 20 + i.rnd.Int64N(20)
 	for _, g := range i.gateways {
-		g.requests.Store(-1) // so that the next request is the first with a GOAWAY
-		g.goAwayEvery.Store(every)
+		g.GoAwayEvery(every)
 	}
 	i.last(ctx)
 	for _, g := range i.gateways {
-		g.goAwayEvery.Store(0)
+		g.GoAwayEvery(0)
 	}
 	return fmt.Sprintf("every %d requests", every), nil
 }

@@ -1,6 +1,4 @@
-//go:build check
-
-package cluster
+package gateway
 
 import (
 	"context"
@@ -13,11 +11,11 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
-func TestGatewayEndsTheQuietStreamsOfADeadMember(t *testing.T) {
+func TestEndsTheQuietStreamsOfADeadMember(t *testing.T) {
 	etcd := etcdtest.New(t)
-	g := newGateway(etcd.Endpoints()[0])
-	defer g.close()
-	client := etcdtest.Dial(t, g.server.URL)
+	g := New(etcd.Endpoints()...)
+	defer g.Close()
+	client := etcdtest.Dial(t, g.Endpoint())
 	defer client.Close()
 
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
