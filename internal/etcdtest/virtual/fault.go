@@ -81,6 +81,9 @@ var table = slices.Concat([]Fault{
 	{ // A call is carried out, and fails because its connection broke.
 		"answer-cut", unary, func(_ *Network, p *passage) { p.instead = errCut },
 	},
+	{ // A call is carried out, and the server reports its own timeout, as when it applies a proposal late.
+		"answer-timeout", unary, func(_ *Network, p *passage) { p.instead = rpctypes.ErrGRPCTimeout },
+	},
 	{ // A call is carried out, and its answer comes up to 20 s late.
 		"answer-late", unary, func(n *Network, p *passage) { p.down += n.upTo(0, Longest) },
 	},
