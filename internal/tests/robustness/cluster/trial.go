@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc"
 )
 
-// A trial causes one fault, and has clients of its own that meet no other. So unlike the nodes, they can be held to what the
+// A trial causes one fault at a time, and has clients of its own that meet no other. So unlike the nodes, they can be held to what the
 // manual promises for the time of the fault.
 type trial struct {
 	injector

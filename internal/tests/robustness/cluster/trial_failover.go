@@ -32,8 +32,8 @@ const (
 	watchMoves = 6*time.Second + callMoves // "about 5 s"
 )
 
-// A failoverTrial makes one member bad while two clients with the failover options work. The busy one sends requests all
-// the time. The idle one only waits for a lock.
+// A failoverTrial makes one member bad, and often another one later, while two clients with the failover options work. The
+// busy one sends requests all the time. The idle one only waits for a lock.
 type failoverTrial struct {
 	*trial
 	busy, idle *concurrency.Session
@@ -46,8 +46,6 @@ func (i injector) tryFailover(context.Context) (string, error) {
 }
 
 func (t *failoverTrial) steps() (err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 3*trialTTL)
-	defer cancel()
 	route := Route{Failover: true, KeepAlive: some(t.rnd), Gateway: t.rnd.IntN(4) == 0}
 	if t.busy, err = t.open(route); err != nil {
 		return err
@@ -55,6 +53,27 @@ func (t *failoverTrial) steps() (err error) {
 	if t.idle, err = t.open(route); err != nil {
 		return err
 	}
+
+	if err := t.afflictMember(route); err != nil {
+		return err
+	}
+	if some(t.rnd) {
+		return nil
+	}
+
+	// The same clients have to outlast a second fault, once their watches are free to move again.
+	if err := t.awaitWhole(); err != nil {
+		return err
+	}
+	time.Sleep(2 * aftermath)
+	t.prefix += "again/"
+	return t.afflictMember(route)
+}
+
+// afflictMember makes one member bad while the clients work.
+func (t *failoverTrial) afflictMember(route Route) error {
+	ctx, cancel := context.WithTimeout(context.Background(), 3*trialTTL)
+	defer cancel()
 	bad, err := t.chooseMember(ctx)
 	if err != nil {
 		return err
@@ -190,7 +209,11 @@ func (t *failoverTrial) write() {
 
 	key := t.prefix + "written"
 	op := pick(t.rnd, []clientv3.Op{clientv3.OpPut(key, ""), clientv3.OpDelete(key)})
-	_, err := t.busy.Client().Txn(ctx).Then(op).Commit()
+	var guards []clientv3.Cmp
+	if some(t.rnd) { // as the commit of a transaction has
+		guards = append(guards, clientv3.Compare(clientv3.Version(key), ">", -1))
+	}
+	_, err := t.busy.Client().Txn(ctx).If(guards...).Then(op).Commit()
 
 	failedUnsent := err != nil && sent.Load() == 0
 	t.expect(sent.Load() == 1 || failedUnsent, "a write of the program was sent %d times, and returned %v", sent.Load(), err)
