@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"example.com/etcd/concurrency/internal/tests/library"
 	"example.com/etcd/concurrency/internal/tests/robustness/cluster"
 	"example.com/etcd/concurrency/internal/tests/robustness/workload"
 )
@@ -34,6 +35,11 @@ func (p *Plan) assemble(rnd *rand.Rand, _ workFunc) {
 			JWT:      rnd.IntN(2) == 0,
 			TokenTTL: pick(rnd, []time.Duration{10 * time.Second, time.Minute, 5 * time.Minute}),
 		}
+	}
+
+	// Only a session that has found many locks free sends short joins, and these begin in shared requests.
+	if rnd.IntN(3) == 0 && p.Subject == library.Here.Name {
+		p.Background, p.Streak = append(p.Background, streaking()...), 2
 	}
 }
 
