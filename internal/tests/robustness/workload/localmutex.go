@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/tests/library"
 	"example.com/etcd/concurrency/internal/tests/robustness/history"
 )
 
@@ -26,11 +27,19 @@ func (w *worker) local(ctx context.Context) {
 // mutexBurst starts many calls of Mutex and LocalMutex at the same instant, so that they share requests. Some have
 // the same name, and some a nested one.
 func (w *worker) mutexBurst(ctx context.Context) {
-	s := w.session
+	sessions := []*session{w.session}
+	if w.rnd.IntN(2) == 0 { // then one request may concern several sessions in one queue
+		if other := w.open(ctx, library.SessionOptions{TTL: pick(w.rnd, w.Plan.TTLs)}); other != nil {
+			defer w.close(other)
+			sessions = append(sessions, other)
+		}
+	}
+
 	w.bursting.Add(1)
 	defer time.AfterFunc(4*w.Plan.LongestTTL(), func() { w.bursting.Add(-1) }) // for calls that have shared with the last
 	w.concurrently(1+w.rnd.IntN(w.Plan.Burst), func(caller *worker) {
-		name := caller.drawLock(0.9)
+		s, name := pick(caller.rnd, sessions), caller.drawLock(0.9)
+		caller.session = s
 		if w.who.Client%2 == 0 {
 			caller.takeShared(ctx, s, name)
 		} else {
