@@ -64,5 +64,8 @@ func transactHere(c *clientv3.Client, f func(STM) error, o TxnOptions) (*clientv
 	if o.MaxOps != 0 {
 		opts = append(opts, concurrency.WithMaxTxnOps(o.MaxOps))
 	}
+	if o.Attempts != 0 {
+		opts = append(opts, concurrency.WithMaxAttempts(o.Attempts))
+	}
 	return concurrency.NewSTM(c, func(s concurrency.STM) error { return f(s) }, opts...)
 }

@@ -55,6 +55,7 @@ type TxnOptions struct {
 	Prefetch []string
 	Guards   []clientv3.Cmp // only for this package
 	MaxOps   int            // only for this package
+	Attempts int            // only for this package
 }
 
 // Session is a session with the constructors that take one.

@@ -37,6 +37,9 @@ const (
 	leaseNotFound  = "etcdserver: requested lease not found"
 	leaseExpired   = sessionExpired + ": " + leaseNotFound // of functions that upstream does not have
 
+	// The beginning of ErrConflict, which names the cause of the last conflict, even if that is a compaction.
+	conflict = "concurrency: the transaction conflicts with others"
+
 	// Causes of a lost ownership. Do and Lead return them if their function does.
 	deadline   = sessionExpired + ": no renewal was answered before the deadline"
 	leaseGone  = sessionExpired + ": the server does not have the lease any more"
@@ -95,7 +98,7 @@ func checkErrors(h History, tally Tally) (found []Violation) {
 		documented := isAmong(c.Error, may) || c.reportsItsEnd()
 		wrong := listed && !documented
 		for _, internal := range []string{"future revision", "compacted"} {
-			wrong = wrong || strings.Contains(c.Error, internal)
+			wrong = wrong || strings.Contains(c.Error, internal) && !strings.HasPrefix(c.Error, conflict)
 		}
 		if wrong {
 			found = append(found, Violation{"error", c.Package, c.Return, fmt.Sprintf(

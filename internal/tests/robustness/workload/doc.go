@@ -52,7 +52,7 @@
 //
 //	denied      a write was committed although its function failed, or the error says that it was not
 //	starved     one did not commit although nothing was in its way
-//	attempt     one read something else than it had read or written before
+//	attempt     one read something else than it had read or written before; more or fewer ran than WithMaxAttempts allows
 //
 // After the faults:
 //
@@ -64,7 +64,8 @@
 //
 // # Adding work
 //
-// Write a method of worker and give it a row in [Kinds], or in [Background] if it lasts as long as the run. What is
-// checked of every call when it returns is in promises.go, and of work under a lock in work.go. A new check counts
-// each of its cases, with [Run.Judged] or [Run.Excused].
+// Write a method of worker and give it a row in [Kinds], or in [Background] if it lasts as long as the run. List the
+// errors of a new operation in history/calls.go, or it may return any. What is checked of every call when it returns is in
+// promises.go, and of work under a lock in work.go. A new check counts each of its cases, with [Run.Judged] or
+// [Run.Excused].
 package workload

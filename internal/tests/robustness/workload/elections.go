@@ -125,26 +125,19 @@ func (w *worker) lead(ctx context.Context) {
 	}))
 }
 
-// resume leads and then acts like a process after a restart: it opens a new session on the old lease and resumes the
-// election. If Proclaim succeeds, it still leads.
+// resume leads, and resumes the election after a restart. If Proclaim succeeds, it still leads.
 func (w *worker) resume(ctx context.Context) {
 	name := w.anyElection()
 	e := w.session.NewElection(name)
 	if !w.elect(ctx, name, e) {
 		return
 	}
-	key, rev, old := e.Key(), e.Rev(), w.session
+	key, rev := e.Key(), e.Rev()
 	if key == "" { // the session was lost at this moment
 		w.resign(ctx, name, e)
 		return
 	}
-	old.leave()
-	old.Orphan()
-	w.noteOrphaned(old.lease)
-	if !closed(w.calm) && w.rnd.IntN(2) == 0 { // the lease may be about to expire
-		Pause(ctx, w.Plan.round(between(w.rnd, 0, old.ttl)))
-	}
-	if w.session = w.open(ctx, library.SessionOptions{Lease: old.lease}); w.session == nil {
+	if !w.restart(ctx) {
 		return
 	}
 	e = w.session.ResumeElection(name+w.lib.Slash, key, rev)

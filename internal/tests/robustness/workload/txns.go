@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -137,20 +136,23 @@ func (w *worker) transactAs(ctx context.Context, c call, level int, f func(a *at
 	if w.oneIn(16) {
 		failure = errWork
 	}
+	allowed, made := w.drawAttempts(c), 0
 	var resp *clientv3.TxnResponse
 	err := w.call(ctx, c, func(ctx context.Context) (err error) {
 		resp, err = w.lib.Transact(w.client, func(s library.STM) error {
 			abandon()
+			made++
 			last = w.newAttempt(s)
 			f(last)
 			if w.Plan.knowsKeys() && len(last.reads) > 0 {
 				last.snapshot = w.audit.seen()
 			}
 			return failure
-		}, library.TxnOptions{Ctx: ctx, Level: level, Prefetch: prefetch, Guards: guards})
+		}, library.TxnOptions{Ctx: ctx, Level: level, Prefetch: prefetch, Guards: guards, Attempts: allowed})
 		return err
 	})
 	w.checkRejection(c, owner, failure, err)
+	w.checkAttempts(c, allowed, made, err)
 
 	switch {
 	case last == nil: // no attempt was made
@@ -169,6 +171,26 @@ func (w *worker) transactAs(ctx context.Context, c call, level int, f func(a *at
 		w.checkStarved(c, levels[level], Span{begun, w.Now()}, err)
 		abandon()
 	}
+}
+
+// drawAttempts returns the argument of WithMaxAttempts, or 0. A transaction that waits may run any number of times.
+func (w *worker) drawAttempts(c call) int {
+	if !w.here() || c.op == "wait" || w.rnd.IntN(4) != 0 {
+		return 0
+	}
+	return pick(w.rnd, []int{1, 2, 5, 40})
+}
+
+// checkAttempts checks that a transaction has made no more attempts than allowed, and has given up only after the last.
+// An attempt whose revision is compacted may end before its function runs.
+func (w *worker) checkAttempts(c call, allowed, made int, err error) {
+	gaveUp := errors.Is(err, concurrency.ErrConflict)
+	if allowed == 0 && !gaveUp {
+		return
+	}
+
+	early := gaveUp && made < allowed && !w.Plan.compacts()
+	w.expect("attempt", made <= allowed && !early, "%s returned %v after %d of %d attempts", c.op, err, made, allowed)
 }
 
 // checkRejection checks that a transaction fails if its function has, and that it blames its guard only if the key of the
@@ -216,8 +238,7 @@ func (w *worker) checkStarved(c call, level string, during Span, err error) {
 		return
 	}
 
-	compacted := slices.ContainsFunc(w.Plan.Actions, func(a Action) bool { return a.compacts })
-	if compacted || level == "RepeatableReads" {
+	if w.Plan.compacts() || level == "RepeatableReads" {
 		w.Excused("starved")
 		return
 	}
