@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -97,13 +98,19 @@ func (r *Run) take(k queuedKey) bool {
 	}
 }
 
+// An eviction is when the operator has asked for the deletion of a key in the queue of a name.
+type eviction struct {
+	name string
+	at   time.Duration
+}
+
 // noteEvicted records that the operator is about to delete a key.
 func (r *Run) noteEvicted(k queuedKey) {
 	r.rec.Add(history.Record{Loss: &history.Loss{Name: k.Name, Token: k.Token, At: r.Now()}})
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.evicted[k.Lease] = true
+	r.evicted[k.Lease] = append(r.evicted[k.Lease], eviction{k.Name, r.Now()})
 }
 
 // mayHaveLostKeys reports whether the operator has deleted a key of the lease or revoked it so far, or the run can't tell.
@@ -114,7 +121,15 @@ func (r *Run) mayHaveLostKeys(lease int64) bool {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.evicted[lease] || r.revoked[lease].ordered != 0
+	return len(r.evicted[lease]) > 0 || r.revoked[lease].ordered != 0
+}
+
+// confirmsLoss reports whether the operator has revoked the lease, or since a time has deleted a key of it for one of the names.
+func (r *Run) confirmsLoss(lease int64, names []string, since time.Duration) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	hit := func(e eviction) bool { return e.at >= since && slices.Contains(names, e.name) }
+	return r.revoked[lease].ordered != 0 || slices.ContainsFunc(r.evicted[lease], hit)
 }
 
 // deleteQueue deletes several keys of a queue at one revision.

@@ -79,7 +79,7 @@ type Run struct {
 	followed   []followed
 	glances    []glance
 	refusals   []refusal
-	evicted    map[int64]bool // the leases of which the operator has deleted a key
+	evicted    map[int64][]eviction // by lease
 	revoked    map[int64]revocation
 	orphaned   map[int64][]time.Duration // by lease, when its sessions were
 	denied     map[[2]string]string      // writes by key and value, and the error that says they were not committed
@@ -91,7 +91,7 @@ func New(host Host, p Plan, since time.Time, libs ...library.Library) (*Run, err
 	r := &Run{
 		Host: host, Plan: p, rec: history.NewRecorderSince(since), tally: history.Tally{},
 		calm: make(chan struct{}), resting: make(chan struct{}),
-		evicted: map[int64]bool{}, revoked: map[int64]revocation{}, orphaned: map[int64][]time.Duration{},
+		evicted: map[int64][]eviction{}, revoked: map[int64]revocation{}, orphaned: map[int64][]time.Duration{},
 		denied: map[[2]string]string{}, shared: map[int64]time.Duration{},
 	}
 	r.turns = make([]atomic.Int64, len(p.Demands))
