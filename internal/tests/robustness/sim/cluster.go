@@ -50,7 +50,7 @@ func playCluster(t *testing.T, p Plan, lib library.Library, evidence string) *wo
 	})
 
 	report, h := w.Run.Judge()
-	report.Checksum = w.checksum
+	report.Checksum, report.OnClusters = w.checksum, report.Lasted
 	report.Explain(h)
 	report.Add(w.guest)
 	if len(report.Violations) > 0 && evidence != "" {
