@@ -3,6 +3,7 @@ package api_test
 import (
 	"context"
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -286,6 +287,36 @@ func TestSharing_QueuesStayExclusive(t *testing.T) {
 				group, _, _ := strings.Cut(key, "/")
 				require.False(t, groups[group], "two keys of the queue %s have one revision", group)
 				groups[group] = true
+			}
+		}
+	})
+}
+
+// The deletion and the new key would have one revision, so the join could not tell which came first.
+func TestSharing_NoJoinWithTheReleaseOfAnotherSession(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.unseenProcess()
+		held, next := lockAll(t, t.Context(), burst, on(session(t, p.client), lockOf)), session(t, p.client)
+		p.sent()
+		together(2*burst, func(i int) {
+			if i%2 == 0 {
+				assert.NoError(t, lockOf(next, fmt.Sprint("orders/", i/2)).take(t.Context()))
+			} else {
+				assert.NoError(t, held[i/2].giveBack(t.Context()))
+			}
+		})
+
+		txns, _ := p.sent()
+		require.True(t, slices.ContainsFunc(txns, func(txn *pb.TxnRequest) bool { return len(txn.Compare) > 1 }), "no request was shared")
+		for _, txn := range txns {
+			var joined []string
+			for _, key := range keysPut(txn) {
+				joined = append(joined, path.Dir(key))
+			}
+			for _, op := range txn.Success {
+				if deletion := op.GetRequestDeleteRange(); deletion != nil {
+					require.NotContains(t, joined, path.Dir(string(deletion.Key)))
+				}
 			}
 		}
 	})
