@@ -18,6 +18,8 @@ package cluster
 
 import (
 	"context"
+	"fmt"
+	"path/filepath"
 	"sync/atomic"
 	"time"
 
@@ -63,12 +65,15 @@ type Cluster struct {
 	all      []*connections          // of all clients but the operator and the guest
 	byNode   map[string]*connections // those of the nodes
 
+	traffic   traffic
+	processes atomic.Int64 // that have connected beside the nodes
+
 	troubledSince atomic.Pointer[time.Time] // nil between episodes
 }
 
 // Start starts the members, and connects the nodes.
 func Start(config Config) (*Cluster, error) {
-	c := &Cluster{Config: config, byNode: map[string]*connections{}}
+	c := &Cluster{Config: config, byNode: map[string]*connections{}, traffic: traffic{began: time.Now()}}
 	if err := c.start(); err != nil {
 		c.Close()
 		return nil, err
@@ -97,7 +102,7 @@ func (c *Cluster) start() (err error) {
 	for _, n := range c.Nodes {
 		libs = append(libs, n.Library)
 	}
-	c.Run, err = workload.New(c, c.Plan, time.Now(), libs...)
+	c.Run, err = workload.New(c, c.Plan, c.traffic.began, libs...)
 	return err
 }
 
@@ -126,6 +131,12 @@ func (c *Cluster) Live(disturb func() error) (err error) {
 	return err
 }
 
+// KeepTraffic adds the requests, logins, streams and moves of all clients to the logs in [Config.Dir]. All these files and the
+// history have one clock.
+func (c *Cluster) KeepTraffic() error {
+	return workload.WriteFile(filepath.Join(c.Dir, "traffic.txt"), c.traffic.write)
+}
+
 // Connect implements [workload.Host]. No fault affects the connections of the operator.
 func (c *Cluster) Connect(name string, opts ...grpc.DialOption) (*clientv3.Client, error) {
 	if name == "operator" {
@@ -137,15 +148,20 @@ func (c *Cluster) Connect(name string, opts ...grpc.DialOption) (*clientv3.Clien
 		return nil, err
 	}
 	c.byNode[name] = conns
-	return c.ConnectBeside(context.Background(), name, opts...)
+	return c.dialAs(context.Background(), name, conns, opts)
 }
 
 // ConnectBeside implements [workload.Host].
 func (c *Cluster) ConnectBeside(ctx context.Context, node string, opts ...grpc.DialOption) (*clientv3.Client, error) {
-	conns := c.byNode[node]
+	name := fmt.Sprintf("process %d beside %s", c.processes.Add(1), node)
+	return c.dialAs(ctx, name, c.byNode[node], opts)
+}
+
+// dialAs returns a client of the workload, with ctx as its Config.Context.
+func (c *Cluster) dialAs(ctx context.Context, name string, conns *connections, opts []grpc.DialOption) (*clientv3.Client, error) {
 	config := c.Auth.config(c.Auth.User, conns.endpoints())
 	config.Context = ctx
-	return conns.dial(config, append(c.DialOptions(), opts...)...)
+	return conns.dial(name, config, append(c.DialOptions(), opts...)...)
 }
 
 // Revision implements [workload.Host].

@@ -26,13 +26,14 @@ type Route struct {
 // connections are what lies between a client and the cluster: a proxy for each member.
 type connections struct {
 	Route
+	traffic *traffic
 	proxies []*fault.Proxy
 	lose    atomic.Int64 // how many answers are still to be lost
 }
 
 // newConnections must not be called during a fault.
 func (c *Cluster) newConnections(route Route) (*connections, error) {
-	conns := &connections{Route: route}
+	conns := &connections{Route: route, traffic: &c.traffic}
 	c.all = append(c.all, conns)
 	for m, target := range c.etcd.Endpoints() {
 		if route.Gateway {
@@ -54,8 +55,9 @@ func (c *connections) endpoints() (all []string) {
 	return all
 }
 
-// dial returns a client that takes the route. The interceptors among opts see what it sends to the network.
-func (c *connections) dial(config clientv3.Config, opts ...grpc.DialOption) (*clientv3.Client, error) {
+// dial returns a client that takes the route, and has the name in the record of the traffic. The interceptors among opts see
+// what it sends to the network.
+func (c *connections) dial(name string, config clientv3.Config, opts ...grpc.DialOption) (*clientv3.Client, error) {
 	if c.KeepAlive {
 		config.DialKeepAliveTime, config.DialKeepAliveTimeout = 10*time.Second, 5*time.Second
 	}
@@ -64,7 +66,8 @@ func (c *connections) dial(config clientv3.Config, opts ...grpc.DialOption) (*cl
 	}
 
 	losing := grpc.WithChainUnaryInterceptor(c.loseAnswers)
-	config.DialOptions = slices.Concat(config.DialOptions, rawclient.Own(losing), rawclient.Own(opts...))
+	recording := grpc.WithStatsHandler(&tap{traffic: c.traffic, client: name, conns: c, last: -1})
+	config.DialOptions = slices.Concat(config.DialOptions, rawclient.Own(losing, recording), rawclient.Own(opts...))
 	return clientv3.New(config)
 }
 

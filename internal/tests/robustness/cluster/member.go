@@ -20,6 +20,9 @@ func (c *Cluster) configure(i int, cfg *embed.Config) {
 	logging := zap.NewProductionConfig()
 	logging.OutputPaths = []string{filepath.Join(c.Dir, fmt.Sprintf("member-%d.log", i))}
 	logging.ErrorOutputPaths, logging.Sampling = logging.OutputPaths, nil
+	logging.EncoderConfig.EncodeTime = func(t time.Time, to zapcore.PrimitiveArrayEncoder) {
+		to.AppendFloat64(t.Sub(c.traffic.began).Seconds())
+	}
 	if logger, err := logging.Build(zap.Hooks(slowPublishing)); err == nil {
 		cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(logger)
 	}

@@ -23,15 +23,15 @@ func (i injector) newTrial(property string) *trial {
 	return &trial{injector: i, property: property, prefix: fmt.Sprintf("trial/%d/", i.Run.Now().Milliseconds())}
 }
 
-// connect returns a client that lasts as long as the trial.
-func (t *trial) connect(route Route, user string, opts ...grpc.DialOption) (*clientv3.Client, error) {
+// connect returns a client that lasts as long as the trial. role tells it from the others in the record of the traffic.
+func (t *trial) connect(role string, route Route, user string, opts ...grpc.DialOption) (*clientv3.Client, error) {
 	conns, err := t.newConnections(route)
 	if err != nil {
 		return nil, err
 	}
 	config := t.Auth.config(user, conns.endpoints())
 	config.DialTimeout = 5 * time.Second // for the first login
-	client, err := conns.dial(config, opts...)
+	client, err := conns.dial(role+" client of a trial", config, opts...)
 	if err != nil {
 		return nil, err
 	}

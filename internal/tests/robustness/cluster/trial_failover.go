@@ -47,10 +47,10 @@ func (i injector) tryFailover(context.Context) (string, error) {
 
 func (t *failoverTrial) steps() (err error) {
 	route := Route{Failover: true, KeepAlive: some(t.rnd), Gateway: t.rnd.IntN(4) == 0}
-	if t.busy, err = t.open(route); err != nil {
+	if t.busy, err = t.open("busy", route); err != nil {
 		return err
 	}
-	if t.idle, err = t.open(route); err != nil {
+	if t.idle, err = t.open("idle", route); err != nil {
 		return err
 	}
 
@@ -107,8 +107,8 @@ func (t *failoverTrial) afflictMember(route Route) error {
 }
 
 // open returns a session of a new client.
-func (t *failoverTrial) open(route Route) (*concurrency.Session, error) {
-	client, err := t.connect(route, t.Auth.User, grpc.WithChainUnaryInterceptor(countWrites))
+func (t *failoverTrial) open(role string, route Route) (*concurrency.Session, error) {
+	client, err := t.connect(role, route, t.Auth.User, grpc.WithChainUnaryInterceptor(countWrites))
 	if err != nil {
 		return nil, err
 	}

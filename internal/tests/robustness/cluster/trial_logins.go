@@ -39,7 +39,7 @@ func (i injector) tryLogins(context.Context) (string, error) {
 func (t *loginTrial) steps() error {
 	route := Route{Failover: some(t.rnd), Gateway: some(t.rnd)}
 	t.setting = fmt.Sprintf("the client has %+v", route)
-	client, err := t.connect(route, tried, grpc.WithChainUnaryInterceptor(t.countLogins))
+	client, err := t.connect("only", route, tried, grpc.WithChainUnaryInterceptor(t.countLogins))
 	if err != nil {
 		return err
 	}

@@ -54,8 +54,11 @@ func playCluster(t *testing.T, p Plan, lib library.Library, evidence string) *wo
 	report.Explain(h)
 	report.Add(w.guest)
 	if len(report.Violations) > 0 && evidence != "" {
-		logs := os.DirFS(config.Dir)
-		if err := errors.Join(os.RemoveAll(evidence), os.CopyFS(evidence, logs), w.Run.Keep(evidence, report, p.String(), h)); err != nil {
+		err := errors.Join(
+			w.KeepTraffic(), os.RemoveAll(evidence), os.CopyFS(evidence, os.DirFS(config.Dir)),
+			w.Run.Keep(evidence, report, p.String(), h),
+		)
+		if err != nil {
 			t.Error(err)
 		}
 	}
