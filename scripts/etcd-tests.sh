@@ -6,13 +6,18 @@ cd "$(dirname "$0")/.."
 swap=.build/swap tests=go.etcd.io/etcd/tests/v3/integration
 # This test ends differently, because this package returns the reason for a lost session.
 different='^TestElectionWithAuthEnabled$'
-run() { go test -modfile=$swap/go.mod -mod=mod -count=1 -timeout=20m "$@"; }
+run() { scripts/must-test.sh go test -modfile=$swap/go.mod -mod=mod -count=1 -timeout=20m "$@"; }
 
 go run ./internal/tools/swap -out $swap -tests
 run -race -shuffle=on ./internal/tests/interop/services -args -swapped
-run -run 'Election|STM|V3Lock' -skip "$different" $tests
+# One pattern at a time, so that each has to match.
+for pattern in Election STM V3Lock; do
+	run -run $pattern -skip "$different" $tests
+done
 run $tests/clientv3/concurrency $tests/clientv3/experimental/recipes
-run -run 'Leasing|LeaseDeleteRange|LeaseFailureOverlap' $tests/clientv3/lease
+for pattern in Leasing LeaseDeleteRange LeaseFailureOverlap; do
+	run -run $pattern $tests/clientv3/lease
+done
 
 log=$swap/different.txt
 if run -run "$different" $tests >$log || ! grep -q 'Error: \[Campaign\] .*: mutex: session is expired' $log; then
