@@ -41,6 +41,8 @@ jobs:
         with:
           go-version: "1.26"
           check-latest: true
+      # Unlike the next step, this one fails if the overlay of Go's runtime doesn't fit.
+      - run: make virtual HOURS=1 WORLD=cluster
       - run: make virtual HOURS=100
       - uses: actions/upload-artifact@v4
         if: failure()
