@@ -14,7 +14,9 @@ theirs=$(go list -C "$etcd" -mod=mod -m all | sort)
 status=0
 for module; do
 	join <(echo "$theirs") <(grep -E '^[[:space:]]+[a-z].* v[0-9]' "$module/go.mod" | awk '{print $1, $2}' | sort) |
-		awk -v file="$module/go.mod" '$2 != $3 { print file ": " $1 " is " $3 ", but etcd needs " $2; bad = 1 } END { exit bad }' ||
+		awk -v file="$module/go.mod" '
+			$2 != $3 { print file ": " $1 " is " $3 ", but etcd needs " $2; bad = 1 }
+			END { if (!NR) print file ": no dependency in common with etcd"; exit bad || !NR }' ||
 		status=1
 done
 exit $status

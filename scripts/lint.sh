@@ -27,7 +27,9 @@ done
 scripts/dependencies.sh . adapters
 
 # Only virtual time may be slept through, except in benchmarks. No linter can tell which clock a file uses.
-for file in $(grep -rl --exclude-dir=.build --exclude-dir=bench --include='*_test.go' --exclude='example*' 'time\.Sleep' .); do
+sleepers=$(grep -rl --exclude-dir=.build --exclude-dir=bench --include='*_test.go' --exclude='example*' 'time\.Sleep' .) ||
+	{ echo "the search for time.Sleep has failed"; false; }
+for file in $sleepers; do
 	grep -qE 'synctest|concurrencytest|[vV]irtual|[bB]ubble|eachLock|runService|\*scene|^package compat' "$file" ||
 		{ echo "$file: time.Sleep in real time; wait for a state"; false; }
 done
