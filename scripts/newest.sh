@@ -9,8 +9,9 @@ for module; do
 	dir=.build/newest/$module
 	go mod tidy -C "$dir" # follows the modules before it
 	# With ./..., the go command would look for newer versions of our own modules, which no proxy has.
-	go get -C "$dir" -u $(go list -C "$dir" -test -f '{{join .Imports "\n"}}' ./... |
-		cut -d' ' -f1 | grep -E '^[^/]+\.[^/]+/' | grep -v ^example.com/ | sort -u)
+	imports=$(go list -C "$dir" -test -f '{{join .Imports "\n"}}' ./... |
+		cut -d' ' -f1 | grep -E '^[^/]+\.[^/]+/' | grep -vF "$(go list -m)" | sort -u)
+	go get -C "$dir" -u $imports
 	go mod tidy -C "$dir"
 done
 make -C .build/newest test MODULES="$*"
