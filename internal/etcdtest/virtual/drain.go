@@ -1,23 +1,22 @@
 package virtual
 
 import (
-	"reflect"
 	"regexp"
 	"runtime/debug"
 	"slices"
 	"strings"
 	"testing/synctest"
 	"time"
+
+	"example.com/etcd/concurrency/internal/etcdtest/stackdump"
 )
 
 // drainLimit is how long, in virtual time, the library's goroutines may outlive their clients.
 const drainLimit = time.Minute
 
 var (
-	module = strings.TrimSuffix(reflect.TypeFor[Bubble]().PkgPath(), "/internal/etcdtest/virtual")
-
 	libraryFrame = regexp.MustCompile(
-		`(?m)^(` + regexp.QuoteMeta(module) + `(\.|/internal/)|go\.etcd\.io/|google\.golang\.org/grpc)`)
+		`(?m)^(` + regexp.QuoteMeta(stackdump.Module) + `(\.|/internal/)|go\.etcd\.io/|google\.golang\.org/grpc)`)
 	testFrame = regexp.MustCompile(`(?m)^.*\n.*_test\.go:.*$`)
 )
 
@@ -46,20 +45,20 @@ func panicking() bool {
 }
 
 // runsTest reports whether g is the test's main goroutine, or one by which synctest waits for that.
-func (g goroutine) runsTest() bool { return strings.Contains(g.frames, "testing/synctest.") }
+func (g goroutine) runsTest() bool { return strings.Contains(g.Frames, "testing/synctest.") }
 
 // needsTime reports whether g is inside this module, etcd or gRPC, and may get out as time passes.
 func (g goroutine) needsTime() bool {
-	return libraryFrame.MatchString(testFrame.ReplaceAllString(g.frames, "")) && !g.awaitsRelease()
+	return libraryFrame.MatchString(testFrame.ReplaceAllString(g.Frames, "")) && !g.awaitsRelease()
 }
 
 // awaitsRelease reports whether g belongs to a Locks and waits for its holders, or is a call of Close that waits for that.
 func (g goroutine) awaitsRelease() bool {
-	pool := module + "/internal/broker.(*pool)."
-	if strings.Contains(g.frames, pool+"close(") {
+	pool := stackdump.Module + "/internal/broker.(*pool)."
+	if strings.Contains(g.Frames, pool+"close(") {
 		return true
 	}
-	return strings.Contains(g.header, "[sync.WaitGroup.Wait") && strings.Contains(g.frames, pool)
+	return strings.Contains(g.Header, "[sync.WaitGroup.Wait") && strings.Contains(g.Frames, pool)
 }
 
 // allAwaitRelease reports whether goroutines are left, but only because locks were not released.
