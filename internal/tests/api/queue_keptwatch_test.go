@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
@@ -36,5 +37,24 @@ func TestKeptWatch_HidesNoGap(t *testing.T) {
 		require.NoError(t, promptly(t, first))
 		join.Open()
 		require.NoError(t, promptly(t, second))
+	})
+}
+
+// etcd's services orphan the session of each call before they wait on it, and its tests give goroutines only a second to end.
+func TestKeptWatch_NotForAnOrphanedSession(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, _ := remote(b)
+		holder, orphan := session(t, c), session(t, c)
+		orphan.Orphan()
+		require.NoError(t, concurrency.NewMutex(holder, "lock").Lock(t.Context()))
+		call := etcdtest.Go(func() error { return concurrency.NewMutex(orphan, "lock").Lock(t.Context()) })
+		etcdtest.RequireBlocked(t, call)
+		require.NotEmpty(t, b.LibraryGoroutines())
+
+		require.NoError(t, holder.Close())
+		require.NoError(t, call.Wait(t))
+		etcdtest.Settle()
+		require.Empty(t, b.LibraryGoroutines())
 	})
 }

@@ -73,28 +73,3 @@ func use(t *testing.T, client *clientv3.Client, i int) {
 		require.NoError(t, s.Close())
 	}
 }
-
-// etcd's services orphan the session of each call before they wait on it.
-func TestAWaitOnAnOrphanedSessionLeavesNothing(t *testing.T) {
-	cluster := etcdtest.New(t)
-	client := cluster.Client(t)
-	open := func() *concurrency.Session {
-		s, err := concurrency.NewSession(client)
-		require.NoError(t, err)
-		return s
-	}
-	s, orphan := open(), open()
-	orphan.Orphan()
-	m := concurrency.NewMutex(s, "name")
-	require.NoError(t, m.Lock(t.Context()))
-	call := etcdtest.Go(func() error { return concurrency.NewMutex(orphan, "name").Lock(t.Context()) })
-	etcdtest.Eventually(t, func() bool {
-		n, err := cluster.Watchers()
-		return err == nil && n > 0
-	}, "the orphaned session waits")
-	require.NoError(t, m.Unlock(t.Context()))
-	require.NoError(t, call.Wait(t))
-	require.NoError(t, s.Close())
-	stacks := make([]byte, 1<<20)
-	require.NotContains(t, string(stacks[:runtime.Stack(stacks, true)]), "example.com/etcd/concurrency.watch")
-}
