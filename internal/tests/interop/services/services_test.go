@@ -12,8 +12,6 @@ import (
 	"net/http"
 	"os"
 	"reflect"
-	"runtime"
-	"strings"
 	"testing"
 	"time"
 
@@ -27,6 +25,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/stackdump"
 )
 
 // bound is how long a test waits for an answer. No healthy server needs that long.
@@ -64,8 +63,9 @@ type arena struct {
 func overEach(t *testing.T, test func(a *arena)) {
 	for _, how := range []string{"gRPC", "HTTP"} {
 		t.Run(how, func(t *testing.T) {
+			// The goroutines of etcd's client remain with either package, because etcd never closes the client of its services.
 			t.Cleanup(func() {
-				etcdtest.Eventually(t, func() bool { return goroutines() == "" }, "the goroutines of this package end")
+				etcdtest.Eventually(t, func() bool { return len(stackdump.Library()) == 0 }, "the goroutines of this package end")
 			})
 			cluster := etcdtest.New(t)
 			client := cluster.Client(t)
@@ -80,18 +80,6 @@ func overEach(t *testing.T, test func(a *arena)) {
 			})
 		})
 	}
-}
-
-// goroutines returns the stacks of this package's goroutines. Those of etcd's client remain with either package,
-// because etcd never closes the client that its services use.
-func goroutines() (ours string) {
-	stacks := make([]byte, 16<<20)
-	for stack := range strings.SplitSeq(string(stacks[:runtime.Stack(stacks, true)]), "\n\n") {
-		if strings.Contains(stack, "example.com/etcd/concurrency.") {
-			ours += stack + "\n\n"
-		}
-	}
-	return ours
 }
 
 // context returns a context that ends after bound, so that a call without an answer fails the test.
@@ -138,6 +126,7 @@ func (a *arena) waits(ctx context.Context, lease int64, n int) *etcdtest.Call {
 	})
 	a.queue(n)
 	require.True(a, call.Running())
+	require.Equal(a, *swapped, len(stackdump.Library()) > 0, "the call waits in this package")
 	return call
 }
 
