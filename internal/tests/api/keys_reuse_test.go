@@ -82,6 +82,7 @@ func TestKeys_FollowTheConcurrency(t *testing.T) {
 		}
 		txns, _ := p.sent()
 		keys := slices.DeleteFunc(keysPut(txns...), func(key string) bool { return !strings.HasPrefix(key, "lock/") })
+		require.NotEmpty(t, keys)
 		require.LessOrEqual(t, len(slices.Compact(slices.Sorted(slices.Values(keys)))), 4)
 	})
 }
