@@ -96,15 +96,20 @@ func newSession(b *virtual.Bubble, name string) *concurrency.Session {
 // noteGoroutines finds the processes that have goroutines, by the label that all of those inherit.
 func noteGoroutines(t *testing.T, played []*process) {
 	var profile strings.Builder
-	require.NoError(t, pprof.Lookup("goroutine").WriteTo(&profile, 1))
+	pprof.Do(t.Context(), pprof.Labels("row", "profiler"), func(context.Context) {
+		require.NoError(t, pprof.Lookup("goroutine").WriteTo(&profile, 1))
+	})
 	labels := map[string]bool{}
 	for line := range strings.Lines(profile.String()) {
 		if label, ok := strings.CutPrefix(line, "# labels: "); ok {
 			labels[strings.TrimSpace(label)] = true
 		}
 	}
+	runs := func(row string) bool { return labels[fmt.Sprintf(`{"row":%q}`, row)] }
+	require.True(t, runs("profiler"), "the profile has labels in another format")
+
 	for _, p := range played {
-		if labels[fmt.Sprintf(`{"row":%q}`, p.row)] {
+		if runs(p.row.String()) {
 			p.note(stillRunning)
 		}
 	}

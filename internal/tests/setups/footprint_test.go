@@ -39,6 +39,7 @@ func TestFootprint(t *testing.T) {
 				s.t.Logf("%d KB and %d goroutines; upstream: %d KB and %d",
 					here.memory>>10, len(here.goroutines), upstream.memory>>10, len(upstream.goroutines))
 				assert.LessOrEqual(s.t, here.memory, upstream.memory+spareMemory, "bytes")
+				assert.NotEmpty(s.t, upstream.goroutines, "an open session has goroutines")
 				assert.LessOrEqual(s.t, len(here.goroutines), len(upstream.goroutines), "goroutines: %s", here.goroutines)
 			})
 		})
