@@ -99,6 +99,9 @@ func run(ctx context.Context, files, only string, check bool, parallel int) erro
 		return err
 	}
 	all = slices.DeleteFunc(all, func(m mutant) bool { return !wanted.MatchString(m.name) })
+	if len(all) == 0 {
+		return fmt.Errorf("no mutant matches %q", only)
+	}
 	changed, err := overlay(all)
 	if err != nil || check {
 		return err

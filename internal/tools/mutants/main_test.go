@@ -74,6 +74,12 @@ func TestParseRefuses(t *testing.T) {
 	}
 }
 
+func TestRunRefusesToRunNothing(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "mutants.txt")
+	require.NoError(t, os.WriteFile(file, []byte(mutants), 0o600))
+	require.ErrorContains(t, run(t.Context(), file, "burglars", false, 1), "no mutant matches")
+}
+
 func TestDetect(t *testing.T) {
 	t.Chdir("../../..")
 	m := mutant{
