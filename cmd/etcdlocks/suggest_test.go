@@ -29,6 +29,7 @@ func TestSuggest(t *testing.T) {
 		require.Contains(t, got.Locks[0].Note, want)
 		require.ErrorContains(t, run(t.Context(), &output{}, []string{"-evict", token, arg}), "exact name")
 	}
+	require.Contains(t, mustRun(t, "-json", "locks/x"), "note")
 	require.NotContains(t, mustRun(t, "-json", "order:17", "u/a+c@x"), "note")
 }
 
@@ -72,6 +73,7 @@ func TestSuggest_Prefix(t *testing.T) {
 		require.NoError(t, json.Unmarshal([]byte(mustRun(t, "-json", "-prefix", arg)), &got))
 		require.Equal(t, directory{Prefix: arg, Locks: []summary{}, Note: lines[1]}, got)
 	}
+	require.Contains(t, mustRun(t, "-json", "-prefix", "/"), "note")
 	for _, arg := range []string{"/data/", "/nothing/"} {
 		require.NotContains(t, mustRun(t, "-json", "-prefix", arg), "note")
 	}

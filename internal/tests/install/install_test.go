@@ -51,7 +51,9 @@ func TestInstall(t *testing.T) {
 			before := revision(t, server)
 			m.run(t, dir, "go run .")
 			require.Greater(t, revision(t, server), before, "the program has used the server")
-			m.run(t, dir, "rm adapter.go && go mod tidy && go build . && ! go list -m all | grep 'concurrency/adapters '")
+			const needsAdapters = "go list -m all | grep '/adapters '"
+			m.run(t, dir, needsAdapters)
+			m.run(t, dir, "rm adapter.go && go mod tidy && go build . && ! "+needsAdapters)
 			m.run(t, dir, "go env GOPRIVATE | grep "+private+" && go env GONOSUMDB | grep "+private)
 			m.follow(t, dir, "Checking your versions")
 		})

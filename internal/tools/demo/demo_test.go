@@ -20,6 +20,7 @@ func TestDemo_Smoke(t *testing.T) {
 	require.Contains(t, out.String(), "Sold 150 tickets for 150 different seats.")
 	require.Contains(t, out.String(), "survived 3 failovers.")
 	require.Contains(t, out.String(), "The total is still $500.")
+	require.Regexp(t, `account 1 has \$\d`, out.String())
 	require.NotContains(t, out.String(), "$-")
 	require.Len(t, etcdtest.Keys(t, client, "demo-"), 1, "only the unrelated key is left")
 	etcdtest.WaitLeases(t, client, 0)

@@ -61,7 +61,7 @@ func TestUpdate_RejectsDamagedResults(t *testing.T) {
 	newPage(t, "")
 	require.NoError(t, os.WriteFile("new.txt", []byte(prefix+"1/lib=upstream 1 fast ops/s\n"), 0o600))
 	require.ErrorContains(t, files.update([]string{"new.txt"}), "new.txt:1")
-	require.NoFileExists(t, "page.txt")
+	require.NoFileExists(t, files.results)
 }
 
 func TestUpdate_SummaryOnEveryPage(t *testing.T) {
@@ -93,7 +93,7 @@ func TestUpdate_RejectsInvalidSummary(t *testing.T) {
 		results := prefix + "1/lib=upstream 1 10 ops/s\n" + prefix + "4/lib=upstream 1 30 ops/s\n"
 		require.NoError(t, os.WriteFile("new.txt", []byte(results), 0o600))
 		require.ErrorContains(t, files.update([]string{"new.txt"}), want)
-		require.NoFileExists(t, "page.txt")
+		require.NoFileExists(t, files.results)
 	}
 }
 
