@@ -87,3 +87,13 @@ func TestIntercept_Watches(t *testing.T) {
 	require.Equal(t, rpctypes.ErrCompacted, end.Err())
 	require.Len(t, (<-spared).Events, 1)
 }
+
+func TestIntercept_CompactBeforeWatch(t *testing.T) {
+	client, f := intercepted(t)
+	f.CompactBeforeWatch(1, server.Client(t), "other")
+	read, err := client.Get(t.Context(), "key")
+	require.NoError(t, err)
+	resp := <-client.Watch(t.Context(), "key", clientv3.WithRev(read.Header.Revision+1))
+	require.Equal(t, rpctypes.ErrCompacted, resp.Err())
+	require.Equal(t, "Get 1, Watch 1", f.String())
+}

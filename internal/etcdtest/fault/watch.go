@@ -68,18 +68,18 @@ func (f *Faults) BreakWatch(nth int, err error) *Gate {
 // has always missed something, and is canceled with ErrCompacted. A watch that
 // begins with the present has not. What keeps the fault from working is reported
 // as the end of the watch. Everybody on the server is hit by a compaction.
-// It needs [Wrap].
-func (f *Faults) CompactBeforeWatch(nth int, key string) {
+// It writes and compacts with kv, which should be that of another client.
+func (f *Faults) CompactBeforeWatch(nth int, kv clientv3.KV, key string) {
 	f.add(Watch, nth, 1, &rule{before: func(ctx context.Context) error {
 		var last int64
 		for range 2 {
-			resp, err := f.kv.Put(ctx, key, "")
+			resp, err := kv.Put(ctx, key, "")
 			if err != nil {
 				return err
 			}
 			last = resp.Header.Revision
 		}
-		_, err := f.kv.Compact(ctx, last)
+		_, err := kv.Compact(ctx, last)
 		if errors.Is(err, rpctypes.ErrCompacted) {
 			return nil // by somebody else, at a later revision
 		}

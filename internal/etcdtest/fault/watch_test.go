@@ -111,8 +111,8 @@ func TestCompactBeforeWatch(t *testing.T) {
 	client, f, plain := wrapped(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	f.CompactBeforeWatch(1, t.Name()+"-other")
-	f.CompactBeforeWatch(3, t.Name()+"-other")
+	f.CompactBeforeWatch(1, plain, t.Name()+"-other")
+	f.CompactBeforeWatch(3, plain, t.Name()+"-other")
 	read, err := client.Get(ctx, t.Name())
 	require.NoError(t, err)
 	next := clientv3.WithRev(read.Header.Revision + 1)
@@ -134,8 +134,8 @@ func TestCompactBeforeWatch(t *testing.T) {
 
 // What keeps the fault from working ends the watch.
 func TestCompactBeforeWatchThatFails(t *testing.T) {
-	client, f, _ := wrapped(t)
-	f.CompactBeforeWatch(1, "") // which can't be put
+	client, f, plain := wrapped(t)
+	f.CompactBeforeWatch(1, plain, "") // which can't be put
 	resp := <-client.Watch(t.Context(), t.Name())
 	require.Equal(t, rpctypes.ErrEmptyKey, resp.Err())
 }
@@ -157,10 +157,8 @@ func (o overtaken) Compact(
 }
 
 func TestCompactBeforeWatchBehindAnother(t *testing.T) {
-	clean(t)
-	client := server.Client(t)
-	client.KV = overtaken{client.KV}
-	fault.Wrap(client).CompactBeforeWatch(1, t.Name()+"-other")
+	client, f, plain := wrapped(t)
+	f.CompactBeforeWatch(1, overtaken{plain}, t.Name()+"-other")
 	read, err := client.Get(t.Context(), t.Name())
 	require.NoError(t, err)
 	resp := <-client.Watch(t.Context(), t.Name(), clientv3.WithRev(read.Header.Revision+1))

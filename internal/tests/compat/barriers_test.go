@@ -83,7 +83,7 @@ func (e *env) enters(c *clientv3.Client, n, stand int) (library.Session, doubleB
 func (e *env) compactedWatch() (*clientv3.Client, *fault.Faults) {
 	c := e.client()
 	f := fault.Wrap(c)
-	f.CompactBeforeWatch(1, e.name+"-other")
+	f.CompactBeforeWatch(1, e.plain, e.name+"-other")
 	return c, f
 }
 

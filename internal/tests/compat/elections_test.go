@@ -241,7 +241,7 @@ func observeBeforeWatch(e *env) error {
 	el, _ := e.election()
 	e.must(el.Campaign(e.Context(), "a"))
 	watcher := e.party(partyOptions{})
-	watcher.faults.CompactBeforeWatch(1, e.name+"-other")
+	watcher.faults.CompactBeforeWatch(1, e.plain, e.name+"-other")
 	ctx, cancel := context.WithCancel(e.Context())
 	defer cancel()
 	ch := watcher.session.NewElection(e.name).Observe(ctx)

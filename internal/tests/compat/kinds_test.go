@@ -116,7 +116,7 @@ func compactedReader(e *env) error {
 	holder, waiter := e.party(partyOptions{}), e.party(partyOptions{})
 	writer, reader := holder.shared(), waiter.shared()
 	e.must(writer.Lock(e.Context()))
-	waiter.faults.CompactBeforeWatch(1, e.name+"-other")
+	waiter.faults.CompactBeforeWatch(1, e.plain, e.name+"-other")
 	call := etcdtest.Go(func() error { return reader.RLock(e.Context()) })
 	etcdtest.Eventually(e, func() bool {
 		return !call.Running() || waiter.faults.Count(fault.Watch) > 1

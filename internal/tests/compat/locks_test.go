@@ -423,7 +423,7 @@ func compactedBeforeWatch(e *env) error {
 	e.must(holder.acquire(e.Context()))
 	n := len(waiter.handles)
 	for i := range n {
-		waiter.faults.CompactBeforeWatch(i+1, e.name+"-other")
+		waiter.faults.CompactBeforeWatch(i+1, e.plain, e.name+"-other")
 	}
 	call := waiter.start(e.Context())
 	// One watch at least was refused, and is begun again. One that begins with the present
