@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -217,6 +218,19 @@ func (f *Faults) HoldAnswers(kind Kind) *Gate {
 	g := newGate()
 	f.add(kind, 1, forever, &rule{gate: g, after: func(ctx context.Context, _ error) error { return g.wait(ctx) }})
 	return g
+}
+
+// DelayAnswers lets the server carry out all calls of a kind from now on, and keeps each answer for d.
+// If the call's context ends first the answer is dropped.
+func (f *Faults) DelayAnswers(kind Kind, d time.Duration) {
+	f.add(kind, 1, forever, &rule{after: func(ctx context.Context, _ error) error {
+		select {
+		case <-time.After(d):
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}})
 }
 
 // forever is more calls than a test makes.

@@ -3,6 +3,7 @@ package fault_test
 import (
 	"context"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -11,6 +12,7 @@ import (
 
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 	"example.com/etcd/concurrency/internal/rawclient"
 )
 
@@ -96,4 +98,23 @@ func TestIntercept_CompactBeforeWatch(t *testing.T) {
 	resp := <-client.Watch(t.Context(), "key", clientv3.WithRev(read.Header.Revision+1))
 	require.Equal(t, rpctypes.ErrCompacted, resp.Err())
 	require.Equal(t, "Get 1, Watch 1", f.String())
+}
+
+func TestIntercept_DelayAnswers(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		f, opts := fault.Intercept()
+		client, _ := b.Client("client", opts...)
+		f.DelayAnswers(fault.Put, time.Minute)
+		began := time.Now()
+		_, err := client.Put(t.Context(), "key/1", "")
+		require.NoError(t, err)
+		require.Equal(t, time.Minute, time.Since(began).Truncate(time.Second))
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err = client.Put(ctx, "key/2", "")
+		require.Equal(t, context.DeadlineExceeded, err)
+		require.Len(t, etcdtest.Keys(t, client, "key/"), 2)
+	})
 }
