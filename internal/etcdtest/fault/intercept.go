@@ -9,6 +9,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
+
+	"example.com/etcd/concurrency/internal/rawclient"
 )
 
 // Intercept returns faults for the client that is dialed with the options. They apply to gRPC
@@ -20,11 +22,11 @@ import (
 //
 // A renewal or a watch that is held delays what follows on its stream, and one that is refused or
 // loses its response ends the stream. Hooks for them run on a goroutine of the client.
+//
+// The library takes the client for one without dial options, so calls may share a request.
 func Intercept() (*Faults, []grpc.DialOption) {
 	f := &Faults{}
-	return f, []grpc.DialOption{
-		grpc.WithChainUnaryInterceptor(f.invoke), grpc.WithChainStreamInterceptor(f.newStream),
-	}
+	return f, rawclient.Own(grpc.WithChainUnaryInterceptor(f.invoke), grpc.WithChainStreamInterceptor(f.newStream))
 }
 
 var unaryKinds = map[string]Kind{

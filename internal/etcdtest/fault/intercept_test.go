@@ -30,7 +30,10 @@ func intercepted(t *testing.T) (*clientv3.Client, *fault.Faults) {
 
 func TestIntercept_LeavesTheClientOrdinary(t *testing.T) {
 	client, _ := intercepted(t)
+	_, err := client.Get(t.Context(), "key") // connects
+	require.NoError(t, err)
 	raw := rawclient.New(client)
+	require.True(t, raw.Unseen())
 	_, directWatches := raw.WatchPrefix()
 	require.True(t, directWatches)
 	require.False(t, raw.KVReplaced())
