@@ -41,14 +41,3 @@ func secure(t testing.TB, c *etcdtest.Cluster) {
 		t.Fatal(err)
 	}
 }
-
-// login is a client of a user.
-func (e *env) login(user string, endpoints ...string) *clientv3.Client {
-	e.Helper()
-	cfg := etcdtest.ClientConfig(endpoints...)
-	cfg.Username, cfg.Password = user, password
-	c, err := clientv3.New(cfg)
-	e.must(err)
-	e.Cleanup(func() { c.Close() })
-	return c
-}

@@ -82,7 +82,7 @@ func (e *env) enters(c *clientv3.Client, n, stand int) (library.Session, doubleB
 // compactedWatch is a client whose first watch begins after a compaction.
 func (e *env) compactedWatch() (*clientv3.Client, *fault.Faults) {
 	c := e.client()
-	f := fault.Wrap(c)
+	f := e.faultsOf(c)
 	f.CompactBeforeWatch(1, e.plain, e.name+"-other")
 	return c, f
 }

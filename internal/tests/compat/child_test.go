@@ -26,7 +26,7 @@ func childName(r row, p *part, lib library.Library, v variant) string {
 // inChild runs a part in a process of its own, and makes an error of what ends it.
 func (p *part) inChild(t *testing.T, lib library.Library, v variant, r row) error {
 	file := filepath.Join(t.TempDir(), "result")
-	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestChild$", "-test.timeout=60s")
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestChild$", "-test.timeout=60s", fmt.Sprint("-wrapped=", *wrappedPass))
 	cmd.Env = append(os.Environ(), childPart+"="+childName(r, p, lib, v), childResult+"="+file)
 	out, err := cmd.CombinedOutput()
 	failure, readErr := os.ReadFile(file)

@@ -18,51 +18,15 @@ import (
 
 // Rows about servers that are slow, silent, or refuse.
 
-// slowKV is the KV of a server that carries each transaction out at once and answers late.
-type slowKV struct {
-	clientv3.KV
-
-	late time.Duration
-}
-
-func (k slowKV) Txn(ctx context.Context) clientv3.Txn {
-	return slowTxn{k.KV.Txn(context.WithoutCancel(ctx)), ctx, k.late}
-}
-
-type slowTxn struct {
-	clientv3.Txn
-
-	ctx  context.Context
-	late time.Duration
-}
-
-func (t slowTxn) If(cmps ...clientv3.Cmp) clientv3.Txn { t.Txn = t.Txn.If(cmps...); return t }
-func (t slowTxn) Then(ops ...clientv3.Op) clientv3.Txn { t.Txn = t.Txn.Then(ops...); return t }
-func (t slowTxn) Else(ops ...clientv3.Op) clientv3.Txn { t.Txn = t.Txn.Else(ops...); return t }
-
-func (t slowTxn) Commit() (*clientv3.TxnResponse, error) {
-	due := time.NewTimer(t.late)
-	defer due.Stop()
-	resp, err := t.Txn.Commit()
-	select {
-	case <-due.C:
-		return resp, err
-	case <-t.ctx.Done():
-		return nil, t.ctx.Err()
-	}
-}
-
 // Each transaction is answered after 55 % of the TTL.
 func slowServer(e *env) error {
-	const ttl = 4
-	c := e.client()
-	c.KV = slowKV{c.KV, ttl * time.Second * 55 / 100}
-	p := e.party(partyOptions{ttl: ttl, client: c})
-	p.faults.Reset()
+	const ttl = 10
+	p := e.party(partyOptions{ttl: ttl})
+	p.faults.DelayAnswers(fault.Txn, ttl*time.Second*55/100)
 	if err := ends(p.start(e.Context()), ample, nil); err != nil {
 		return fmt.Errorf("acquiring: %w", err)
 	}
-	if n := p.faults.Count(fault.Txn); n > 3 { // the request and one hedge
+	if n := p.faults.Count(fault.Txn); e.bubble != nil && n > 3 { // the request and one hedge; a stall adds another
 		return fmt.Errorf("%d joins", n)
 	}
 	if !p.owns() {
@@ -81,7 +45,7 @@ var refusals = []codes.Code{
 
 // refuse refuses the next call of the kinds by which the packages clean up.
 func (p *party) refuse(code codes.Code) {
-	for _, kind := range []fault.Kind{fault.Get, fault.Txn, fault.Delete, fault.Do} {
+	for _, kind := range []fault.Kind{fault.Get, fault.Txn, fault.Do} {
 		p.faults.Refuse(kind, 1, code, "no, for a moment")
 	}
 }
@@ -124,7 +88,6 @@ func refusedLookAfterALostJoin(e *env) error {
 		e.waitKeys(2)
 		p.faults.Refuse(fault.Txn, 1, code, "no, for a moment")
 		p.faults.Refuse(fault.Get, 1, code, "no, for a moment")
-		p.faults.Refuse(fault.Delete, 1, code, "no, for a moment")
 		cancel()
 		<-call.Done()
 		return e.leaves(p.place(), ample)
@@ -157,14 +120,12 @@ func roleComesBack(e *env) error {
 	e.name = "guest/" + e.name
 	holder := e.party(partyOptions{})
 	e.must(holder.acquire(e.Context()))
-	p := e.party(partyOptions{client: e.inNamespace(e.login("guest", e.cluster.Endpoints()...))})
+	p := e.party(partyOptions{client: e.login("guest", e.cluster.Endpoints()...)})
 	ctx, cancel := context.WithCancel(e.Context())
 	defer cancel()
 	call := p.queue(ctx, 2)
 	root := e.login("root", e.cluster.Endpoints()...)
-	calls := func() int {
-		return p.faults.Count(fault.Get) + p.faults.Count(fault.Txn) + p.faults.Count(fault.Delete)
-	}
+	calls := func() int { return p.faults.Count(fault.Get) + p.faults.Count(fault.Txn) }
 	before := calls() // without the role, upstream's wait may end and clean up before it is cancelled
 	_, err := root.UserRevokeRole(e.Context(), "guest", "guest")
 	e.must(err)

@@ -6,15 +6,13 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"strconv"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.etcd.io/etcd/client/v3/namespace"
-	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
-	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
@@ -58,12 +56,17 @@ type variant struct {
 	form form
 	// pair gives every participant two handles of its session, which are used at the same time.
 	pair bool
+	// wrapped wraps the KV, Lease and Watcher of every client. Otherwise clients are ordinary.
+	wrapped bool
 }
 
 func (v variant) String() string {
 	name := string(v.path) + " " + string(v.form)
 	if v.pair {
 		name += " pair"
+	}
+	if v.wrapped {
+		name += " wrapped"
 	}
 	return name
 }
@@ -76,6 +79,7 @@ type env struct {
 	cluster *etcdtest.Cluster // nil in virtual time
 	bubble  *virtual.Bubble   // nil in real time
 	clients *atomic.Int64     // that were made in the bubble
+	faults  *sync.Map         // by client; see [env.faultsOf]
 	auth    bool
 	// plain is a client of its own, without faults, on the same path.
 	plain *clientv3.Client
@@ -89,7 +93,7 @@ type env struct {
 func ours(lib library.Library) bool { return lib.Name == library.Here.Name }
 
 func newEnv(t *testing.T, lib library.Library, v variant, p *part) *env {
-	e := &env{T: t, variant: v, lib: lib, name: fmt.Sprintf("compat-%x", rand.Uint64()), early: dwell}
+	e := &env{T: t, variant: v, lib: lib, name: fmt.Sprintf("compat-%x", rand.Uint64()), early: dwell, faults: new(sync.Map)}
 	if !ours(lib) && p.upstream != "" {
 		e.early = ample
 	}
@@ -109,7 +113,7 @@ func newEnv(t *testing.T, lib library.Library, v variant, p *part) *env {
 }
 
 func newVirtualEnv(b *virtual.Bubble, lib library.Library, v variant) *env {
-	e := &env{T: b.T(), variant: v, lib: lib, name: "compat", early: dwell, bubble: b, clients: new(atomic.Int64)}
+	e := &env{T: b.T(), variant: v, lib: lib, name: "compat", early: dwell, bubble: b, clients: new(atomic.Int64), faults: new(sync.Map)}
 	e.plain = e.client()
 	return e
 }
@@ -121,38 +125,6 @@ func (e *env) soon() time.Duration {
 		return ample
 	}
 	return time.Second
-}
-
-// client returns a new client on the path of the run.
-func (e *env) client(endpoints ...string) *clientv3.Client {
-	if e.bubble != nil && e.path == inProcess {
-		c := v3client.New(e.bubble.Server().Etcd())
-		e.Cleanup(func() { c.Close() })
-		return c
-	}
-	if e.bubble != nil {
-		c, _ := e.remote()
-		return c
-	}
-	if len(endpoints) == 0 {
-		endpoints = e.cluster.Endpoints()
-	}
-	var c *clientv3.Client
-	switch {
-	case e.path == inProcess:
-		c = e.cluster.InProcess(e)
-	case e.auth:
-		c = e.login("root", endpoints...)
-	default:
-		c = etcdtest.Dial(e, endpoints...)
-	}
-	return e.inNamespace(c)
-}
-
-// remote returns a client in virtual time, and its network.
-func (e *env) remote(opts ...grpc.DialOption) (*clientv3.Client, *virtual.Network) {
-	c, n := e.bubble.Client(fmt.Sprint(e.clients.Add(1)), opts...)
-	return e.inNamespace(c), n
 }
 
 // stallable returns a client, and a function that holds up all its traffic for some time.
@@ -177,17 +149,6 @@ func (e *env) restart() {
 	}
 	e.bubble.Server().Stop()
 	e.must(e.bubble.Server().Start())
-}
-
-// inNamespace puts the client into the namespace of the run, if it has one.
-func (e *env) inNamespace(c *clientv3.Client) *clientv3.Client {
-	if e.path == namespaced {
-		const ns = "tenant/"
-		c.KV = namespace.NewKV(c.KV, ns)
-		c.Watcher = namespace.NewWatcher(c.Watcher, ns)
-		c.Lease = namespace.NewLease(c.Lease, ns)
-	}
-	return c
 }
 
 func (e *env) must(err error) {

@@ -314,7 +314,7 @@ func tryOneWins(e *env) error {
 func tryAgainstTry(e *env) error {
 	holder, a, b := e.party(partyOptions{}), e.party(partyOptions{}), e.party(partyOptions{})
 	e.must(holder.acquire(e.Context()))
-	second := a.faults.Hold(fault.Delete, 1)
+	second := a.faults.Hold(fault.Txn, 2)
 	defer second.Open()
 	call := etcdtest.Go(func() error { return a.session.NewMutex(e.name).TryLock(e.Context()) })
 	select {
@@ -503,21 +503,17 @@ func laterTicket(e *env, release func(p *party, old contender)) error {
 func releaseTwice(e *env) error {
 	return laterTicket(e, func(p *party, old contender) {
 		p.faults.LoseAnswer(fault.Txn, 1, nil)
-		p.faults.LoseAnswer(fault.Delete, 1, nil)
 		_ = old.release(e.Context())
 	})
 }
 
 func releaseGivenUp(e *env) error {
 	return laterTicket(e, func(p *party, old contender) {
-		txn, del := p.faults.HoldAnswer(fault.Txn, 1), p.faults.HoldAnswer(fault.Delete, 1)
+		deletion := p.faults.HoldAnswer(fault.Txn, 1)
 		ctx, cancel := context.WithCancel(e.Context())
 		defer cancel()
 		call := etcdtest.Go(func() error { return old.release(ctx) })
-		select {
-		case <-txn.Reached():
-		case <-del.Reached():
-		}
+		<-deletion.Reached()
 		cancel()
 		e.must(ends(call, e.soon(), context.Canceled))
 	})
@@ -756,7 +752,7 @@ func refusedJoin(e *env) error {
 }
 
 func permanent(e *env) error {
-	p := e.party(partyOptions{client: e.inNamespace(e.login("guest", e.cluster.Endpoints()...))})
+	p := e.party(partyOptions{client: e.login("guest", e.cluster.Endpoints()...)})
 	if err := ends(p.start(e.Context()), e.soon(), rpctypes.ErrPermissionDenied); err != nil {
 		return err
 	}

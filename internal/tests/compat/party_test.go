@@ -67,7 +67,7 @@ func (e *env) party(o partyOptions) *party {
 	case p.client == nil:
 		p.client = e.client()
 	}
-	p.faults = fault.Wrap(p.client)
+	p.faults = e.faultsOf(p.client)
 	p.session = e.session(p.client, library.SessionOptions{TTL: o.ttl})
 	p.handles = []contender{p.handle()}
 	if e.pair {
@@ -120,26 +120,25 @@ func (p *party) start(ctx context.Context) *etcdtest.Call {
 	return etcdtest.Go(func() error { return p.acquire(ctx) })
 }
 
-// noticed reports whether the party, which waits, has noticed an event: it has started another watch, or a party of
-// this package has read the queue.
+// noticed reports whether the party, which waits, has noticed an event: it has started another watch, or has read the
+// queue. Upstream's does neither: its client resumes the watch, and the wait ends if that fails.
 func (p *party) noticed(watches, gets int) bool {
-	return p.faults.Count(fault.Watch) > watches || ours(p.lib) && p.faults.Count(fault.Get) > gets
+	return ours(p.lib) && (p.faults.Count(fault.Watch) > watches || p.faults.Count(fault.Get) > gets)
 }
 
-// queue starts the party, and returns when it is the nth in the queue and watches, once for each handle. A session of
-// this package may still have the watch of an earlier wait.
+// queue starts the party, and returns when it is the nth in the queue, each handle has sent its join, and it watches.
+// The handles of this package may share a watch, which may be that of an earlier wait.
 func (p *party) queue(ctx context.Context, n int) *etcdtest.Call {
 	p.Helper()
-	before := p.faults.Count(fault.Watch)
+	joins, watches := p.faults.Count(fault.Txn)+len(p.handles), p.faults.Count(fault.Watch)+1
+	if ours(p.lib) {
+		watches = 1
+	}
 	call := p.start(ctx)
 	p.waitKeys(n)
-	want := before + len(p.handles)
-	if ours(p.lib) && before > 0 {
-		want--
-	}
 	etcdtest.Eventually(p, func() bool {
-		return !call.Running() || p.faults.Count(fault.Watch) >= want
-	}, "%d watches", want)
+		return !call.Running() || p.faults.Count(fault.Txn) >= joins && p.faults.Count(fault.Watch) >= watches
+	}, "%d transactions and %d watches", joins, watches)
 	if returned(call, dwell) {
 		p.Fatalf("a call that should wait returned %v", call.Err())
 	}

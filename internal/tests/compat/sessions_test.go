@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -46,7 +47,7 @@ var sessionRows = []row{
 		{name: "no such lease", run: noSuchLease, upstream: "returned <nil>"},
 		{name: "no answer", run: noAnswer, paths: remotePaths, upstream: "blocked"},
 		{name: "context", run: noAnswerContext, paths: remotePaths},
-		{name: "gives back", run: givesBack, upstream: "the lease is left"},
+		{name: "gives back", run: givesBack, on: ownServer, upstream: "the lease is left"},
 		{name: "client closed", run: clientClosed, on: realServer},
 	}},
 	{"S5", "Close is idempotent, and blocks no longer than the lease lives", []part{
@@ -68,11 +69,11 @@ var sessionRows = []row{
 		{name: "many", run: manySessions, on: virtualServer, paths: remotePaths},
 	}},
 	{"S10", "refused renewals are retried at most four times a second", []part{
-		{name: "Unavailable", run: refusing(codes.Unavailable), on: virtualServer, paths: directPath},
-		{name: "Internal", run: refusing(codes.Internal), on: virtualServer, paths: directPath},
-		{name: "ResourceExhausted", run: refusing(codes.ResourceExhausted), on: virtualServer, paths: directPath},
-		{name: "Unknown", run: refusing(codes.Unknown), on: virtualServer, paths: directPath},
-		{name: "Unauthenticated", run: refusing(codes.Unauthenticated), on: virtualServer, paths: directPath},
+		{name: "Unavailable", run: refusing(codes.Unavailable), on: virtualServer, paths: directPath, ordinaryOnly: true},
+		{name: "Internal", run: refusing(codes.Internal), on: virtualServer, paths: directPath, ordinaryOnly: true},
+		{name: "ResourceExhausted", run: refusing(codes.ResourceExhausted), on: virtualServer, paths: directPath, ordinaryOnly: true},
+		{name: "Unknown", run: refusing(codes.Unknown), on: virtualServer, paths: directPath, ordinaryOnly: true},
+		{name: "Unauthenticated", run: refusing(codes.Unauthenticated), on: virtualServer, paths: directPath, ordinaryOnly: true},
 	}},
 	{"S11", "after a pause beyond the deadline, the first Ctx.Err reports the end", []part{
 		{run: pausedBeyondDeadline, on: realServer, paths: remotePaths, upstream: "contexts live after the pause", upstreamMayHold: true},
@@ -230,7 +231,7 @@ func (t trial) run(e *env) (bool, error) {
 func stallAfterGrant(e *env) error {
 	const ttl = 2
 	client, network := e.remote()
-	fault.Wrap(client).After(fault.Grant, 1, func(error) { network.Stall(time.Hour) })
+	e.faultsOf(client).After(fault.Grant, 1, func(error) { network.Stall(time.Hour) })
 	s := e.session(client, library.SessionOptions{TTL: ttl})
 	granted := time.Now()
 	if !closes(s.Done(), ttl*time.Second) {
@@ -333,34 +334,30 @@ func givesBack(e *env) error {
 	client := e.client()
 	ctx, cancel := context.WithCancel(e.Context())
 	defer cancel()
-	var id clientv3.LeaseID
-	client.Lease = granted{client.Lease, func(got clientv3.LeaseID) { id = got; cancel() }}
+	before, err := e.plain.Leases(e.Context())
+	e.must(err)
+	e.faultsOf(client).After(fault.Grant, 1, func(err error) {
+		if err == nil {
+			cancel()
+		}
+	})
 	s, err := e.lib.Open(client, library.SessionOptions{Ctx: ctx})
 	if err == nil {
 		// A session whose context ended while it was opened. Its Close can't revoke.
 		_ = s.Close()
 	}
-	resp, err := e.plain.TimeToLive(e.Context(), id)
+	if ctx.Err() == nil {
+		return fmt.Errorf("the case did not work: no lease was granted: %w", err)
+	}
+
+	after, err := e.plain.Leases(e.Context())
 	e.must(err)
-	if resp.TTL > 0 {
-		return fmt.Errorf("the lease is left with %d s", resp.TTL)
+	for _, lease := range after.Leases {
+		if !slices.Contains(before.Leases, lease) {
+			return errors.New("the lease is left")
+		}
 	}
 	return nil
-}
-
-// granted tells of every lease that is granted, before its client knows it.
-type granted struct {
-	clientv3.Lease
-
-	tell func(clientv3.LeaseID)
-}
-
-func (g granted) Grant(ctx context.Context, ttl int64) (*clientv3.LeaseGrantResponse, error) {
-	resp, err := g.Lease.Grant(ctx, ttl)
-	if err == nil {
-		g.tell(resp.ID)
-	}
-	return resp, err
 }
 
 func clientClosed(e *env) error {

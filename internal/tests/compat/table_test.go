@@ -15,6 +15,8 @@ import (
 	"example.com/etcd/concurrency/internal/tests/library"
 )
 
+var wrappedPass = flag.Bool("wrapped", false, "wrap the KV, Lease and Watcher of every client, and run the rows only with this package")
+
 // row is one promise of the contract. maintainers/compatibility.md explains each by its id.
 type row struct {
 	id      string
@@ -41,6 +43,8 @@ type part struct {
 	paths []path // nil means all
 	form  form
 	pairs bool // also run with two handles per session
+	// ordinaryOnly is set if the promise is not made for wrapped clients.
+	ordinaryOnly bool
 }
 
 // dataRace is a failure that only shows with the race detector.
@@ -88,7 +92,7 @@ var (
 func (p *part) variants() (vs []variant) {
 	paths, forms, pairs := p.paths, []form{cmp.Or(p.form, lock)}, []bool{false}
 	switch {
-	case paths == nil && external():
+	case paths == nil && (external() || *wrappedPass):
 		paths = remotePaths
 	case paths == nil:
 		paths = []path{direct, namespaced, inProcess}
@@ -104,7 +108,7 @@ func (p *part) variants() (vs []variant) {
 		for j, form := range forms {
 			for k, pair := range pairs {
 				if all || (i+j+k)%2 == 0 {
-					vs = append(vs, variant{path, form, pair})
+					vs = append(vs, variant{path, form, pair, *wrappedPass})
 				}
 			}
 		}
@@ -129,7 +133,7 @@ func TestContract(t *testing.T) {
 		t.Run(phase, func(t *testing.T) {
 			for _, r := range rows {
 				for _, p := range r.parts {
-					if p.phase() == phase && p.on.available() {
+					if p.phase() == phase && p.on.available() && (!p.ordinaryOnly || !*wrappedPass) {
 						t.Run(r.id+"/"+cmp.Or(p.name, "all"), func(t *testing.T) { p.test(t, r, results) })
 					}
 				}
@@ -153,7 +157,7 @@ func (p *part) test(t *testing.T, r row, results *report) {
 		})
 	}
 	variants := p.variants()
-	if raceEnabled || p.upstream != dataRace {
+	if !*wrappedPass && (raceEnabled || p.upstream != dataRace) {
 		start(library.Upstream, variants[0])
 	}
 	for _, v := range variants {

@@ -351,7 +351,7 @@ func exits(e *env) error {
 // A function that recovers a failed read goes on with what it takes for an answer.
 func recovers(e *env) error {
 	client := e.client()
-	faults := fault.Wrap(client)
+	faults := e.faultsOf(client)
 	denied := rpctypes.ErrorDesc(rpctypes.ErrGRPCPermissionDenied)
 	_, err := e.lib.Transact(client, func(s library.STM) error {
 		got := "nothing"
@@ -407,7 +407,7 @@ func writeMany(e *env) error {
 		o.MaxOps = 128
 	}
 	client := e.client()
-	faults := fault.Wrap(client)
+	faults := e.faultsOf(client)
 	_, err := e.lib.Transact(client, func(s library.STM) error {
 		for _, key := range e.keys(129) {
 			s.Put(key, "")
@@ -493,7 +493,7 @@ func writeOrder(e *env) error {
 
 func lostCommit(e *env) error {
 	client := e.client()
-	faults := fault.Wrap(client)
+	faults := e.faultsOf(client)
 	runs := 0
 	_, err := e.lib.Transact(client, func(s library.STM) error {
 		runs++
@@ -617,7 +617,7 @@ func closedBefore(e *env) error {
 // The commit has been carried out when the deadline passes, which has to be told.
 func deadlineInCommit(e *env) error {
 	client := e.client()
-	gate := fault.Wrap(client).HoldAnswer(fault.Txn, 1)
+	gate := e.faultsOf(client).HoldAnswer(fault.Txn, 1)
 	ctx, cancel := context.WithTimeout(e.Context(), dwell)
 	defer cancel()
 	_, err := e.lib.Transact(client, func(s library.STM) error {

@@ -28,7 +28,7 @@ func wire(t *testing.T, test func(t *testing.T, first, second *env)) {
 				test(first.T, first, &second)
 				return nil
 			}}
-			require.NoError(t, p.once(t, order[0], variant{path: direct}, row{}))
+			require.NoError(t, p.once(t, order[0], variant{path: direct, wrapped: *wrappedPass}, row{}))
 		})
 	}
 }
