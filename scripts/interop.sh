@@ -9,4 +9,9 @@ if ! ETCD_BINARY=$(command -v etcd) || ! command -v etcdctl >/dev/null; then
 fi
 export ETCD_BINARY
 go run ./internal/tools/demo "$@"
+
+# Both passes of the contract mostly wait, so they run at the same time.
+trap wait EXIT
+go test -vet=off -count=1 -tags check ./internal/tests/compat -wrapped &
 go test -vet=off -count=1 -tags check ./internal/tests/compat ./internal/tests/interop
+wait $!

@@ -68,6 +68,7 @@ func TestRows_AreDocumented(t *testing.T) {
 	require.NoError(t, err)
 	differences, same, found := strings.Cut(string(page), "## What both packages do")
 	require.True(t, found)
+	same, _, _ = strings.Cut(same, "\n## ")
 
 	var failing, passing []string
 	for _, r := range rows {
