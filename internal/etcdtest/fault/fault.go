@@ -255,7 +255,7 @@ func (f *Faults) After(kind Kind, nth int, hook func(err error)) {
 
 // FutureRevision answers the next n serializable reads at a pinned revision,
 // by Get, Txn or Do, with ErrFutureRev as a lagging member does. They are not
-// sent: it is the one fault here that is made up. It needs [Wrap].
+// sent: it is the one fault here that is made up.
 func (f *Faults) FutureRevision(n int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -3,10 +3,12 @@ package fault
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
@@ -44,16 +46,34 @@ func (f *Faults) invoke(
 ) error {
 	var rules []*rule
 	if kind, ok := unaryKinds[method]; ok {
-		rules = f.begin(kind)
+		rules = f.begin(kind, opsOf(req)...)
 	}
 	if err := runBefore(ctx, rules); err != nil {
 		return asStatus(err)
 	}
 	err := next(ctx, method, req, resp, cc, opts...)
 	if lost := runAfter(ctx, rules, rpctypes.Error(err)); lost != nil {
+		resp.(interface{ Reset() }).Reset() // a retry uses it again
 		return asStatus(lost)
 	}
 	return err
+}
+
+// opsOf returns the operations of a request, with what [pinned] asks about.
+func opsOf(req any) (ops []clientv3.Op) {
+	switch req := req.(type) {
+	case *pb.RangeRequest:
+		op := clientv3.OpGet("", clientv3.WithRev(req.GetRevision()))
+		if req.GetSerializable() {
+			clientv3.WithSerializable()(&op)
+		}
+		ops = append(ops, op)
+	case *pb.TxnRequest:
+		for _, op := range slices.Concat(req.Success, req.Failure) {
+			ops = append(ops, opsOf(op.GetRequestRange())...) // a write looks like a read that is not serializable
+		}
+	}
+	return ops
 }
 
 // asStatus returns err as gRPC would report it.

@@ -121,3 +121,42 @@ func TestIntercept_DelayAnswers(t *testing.T) {
 		require.Len(t, etcdtest.Keys(t, client, "key/"), 2)
 	})
 }
+
+func TestIntercept_FutureRevision(t *testing.T) {
+	client, f := intercepted(t)
+	put, err := client.Put(t.Context(), "key", "")
+	require.NoError(t, err)
+	at := clientv3.WithRev(put.Header.Revision)
+	read := clientv3.OpGet("key", at, clientv3.WithSerializable())
+	txn := func(ops ...clientv3.Op) clientv3.Op { return clientv3.OpTxn(nil, ops, nil) }
+
+	f.FutureRevision(2)
+	for i, tc := range []struct {
+		op   clientv3.Op
+		want error
+	}{
+		{clientv3.OpGet("key", at), nil},
+		{clientv3.OpGet("key", clientv3.WithSerializable()), nil},
+		{txn(read, clientv3.OpPut("other", "")), nil},
+		{read, rpctypes.ErrFutureRev},
+		{txn(read), rpctypes.ErrFutureRev},
+		{read, nil},
+	} {
+		_, err := client.Do(t.Context(), tc.op)
+		require.Equal(t, tc.want, err, "request %d", i)
+	}
+}
+
+// etcd's client repeats a request that ends with the status Canceled.
+func TestIntercept_LostAnswerLeavesNothingToARetry(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		f, opts := fault.Intercept()
+		client, _ := b.Client("client", opts...)
+		f.LoseAnswer(fault.Txn, 1, context.Canceled)
+		absent := clientv3.Compare(clientv3.Version("key"), "=", 0)
+		resp, err := client.Txn(t.Context()).If(absent).Then(clientv3.OpPut("key", "")).Commit()
+		require.NoError(t, err)
+		require.False(t, resp.Succeeded)
+	})
+}
