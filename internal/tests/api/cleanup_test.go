@@ -262,9 +262,8 @@ func TestCleanup_SparesRelease(t *testing.T) {
 func TestCleanup_OrphanStopsDeleting(t *testing.T) {
 	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t, c, _ := remote(b)
+		t, c, _, f := interceptedRemote(b)
 		outside, _ := b.Client("outside")
-		f := counted(t, c)
 		holder := concurrency.NewMutex(session(t, outside), "lock")
 		require.NoError(t, holder.Lock(t.Context()))
 		s := session(t, c, concurrency.WithTTL(6))
@@ -290,9 +289,8 @@ func TestCleanup_OrphanStopsDeleting(t *testing.T) {
 func TestCleanup_DoesNotFloodSlowServer(t *testing.T) {
 	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t, c, n := remote(b)
+		t, c, n, f := interceptedRemote(b)
 		other, _ := b.Client("other")
-		f := counted(t, c)
 		one, two := session(t, c, concurrency.WithTTL(6)), session(t, other, concurrency.WithTTL(6))
 		n.SetRoundTrip(virtual.RoundTrip{Min: 3 * time.Second, Max: 3 * time.Second})
 		for range 5 {

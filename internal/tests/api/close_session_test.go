@@ -91,8 +91,8 @@ func TestSession_CloseEndsWaitsBeforeItIsAnswered(t *testing.T) {
 func TestSession_CloseRevokesTheLeaseInOneCall(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	c, name := client(t), prefix(t)
-	f := counted(t, c)
+	c, f := interceptedClient(t)
+	name := prefix(t)
 	s := session(t, c)
 	require.NoError(t, concurrency.NewMutex(s, name).Lock(ctx))
 	f.Reset()
@@ -115,8 +115,7 @@ func TestSession_CloseEndsCallsThatHang(t *testing.T) {
 
 func TestSession_CloseTwiceAtOnce(t *testing.T) {
 	t.Parallel()
-	c := client(t)
-	f := counted(t, c)
+	c, f := interceptedClient(t)
 	s := session(t, c)
 	revocation := f.HoldAnswer(fault.Revoke, 1)
 	first := etcdtest.Go(s.Close)
@@ -129,8 +128,7 @@ func TestSession_CloseTwiceAtOnce(t *testing.T) {
 
 func TestSession_CloseRetriesOverTransientFaults(t *testing.T) {
 	t.Parallel()
-	c := client(t)
-	f := counted(t, c)
+	c, f := interceptedClient(t)
 	s := session(t, c)
 	f.Refuse(fault.Revoke, 1, codes.Unavailable, "etcdserver: leader changed")
 	f.LoseAnswer(fault.Revoke, 2, nil)
@@ -141,8 +139,7 @@ func TestSession_CloseRetriesOverTransientFaults(t *testing.T) {
 
 func TestSession_CloseThatFailedCanBeRetried(t *testing.T) {
 	t.Parallel()
-	c := client(t)
-	f := counted(t, c)
+	c, f := interceptedClient(t)
 	s := session(t, c)
 	f.Refuse(fault.Revoke, 1, codes.PermissionDenied, "etcdserver: permission denied")
 	require.ErrorIs(t, s.Close(), rpctypes.ErrPermissionDenied)

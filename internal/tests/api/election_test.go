@@ -220,10 +220,24 @@ func TestElection_ProclaimIsNotRetried(t *testing.T) {
 	require.Equal(t, fault.ErrLostAnswer, b.election.Proclaim(ctx, "new"))
 	require.Equal(t, 1, b.faults.KV())
 	b.leads(t, b.election, "new")
+}
+
+// A member without a leader has not applied the write. But a wrapper may report the refusal of another request.
+func TestElection_ProclaimLeavesAMemberWithoutALeaderUnlessWrapped(t *testing.T) {
+	t.Parallel()
+	b := newElectionFixture(t, server(t))
+	b.wins(t, b.election, "v")
 	b.faults.Refuse(fault.Txn, 1, codes.Unavailable, "etcdserver: no leader")
-	require.Equal(t, rpctypes.ErrNoLeader, b.election.Proclaim(ctx, "newer"))
+	require.NoError(t, b.election.Proclaim(t.Context(), "new"))
 	b.leads(t, b.election, "new")
-	require.NoError(t, b.election.Proclaim(ctx, "newer"))
+
+	c := client(t)
+	b = newElectionFixtureOf(t, c, counted(t, c), client(t))
+	b.wins(t, b.election, "v")
+	b.faults.Refuse(fault.Txn, 1, codes.Unavailable, "etcdserver: no leader")
+	require.Equal(t, rpctypes.ErrNoLeader, b.election.Proclaim(t.Context(), "new"))
+	b.leads(t, b.election, "v")
+	require.NoError(t, b.election.Proclaim(t.Context(), "new"))
 }
 
 func TestElection_ResignAfterLoss(t *testing.T) {
@@ -339,9 +353,9 @@ func TestElection_Header(t *testing.T) {
 func TestElection_LateResponseToResign(t *testing.T) {
 	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t, c, _ := remote(b)
+		t, c, _, f := interceptedRemote(b)
 		outside, _ := b.Client("outside")
-		ctx, f := t.Context(), counted(t, c)
+		ctx := t.Context()
 		e := concurrency.NewElection(session(t, c), "team")
 		rival := concurrency.NewElection(session(t, outside), "team")
 		require.NoError(t, e.Campaign(ctx, "one"))

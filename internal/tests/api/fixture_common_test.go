@@ -208,7 +208,24 @@ func interceptedIn(b *virtual.Bubble, name string) (*clientv3.Client, *virtual.N
 	return c, network, f
 }
 
+// interceptedClient is [client] with the faults of [intercepted].
+func interceptedClient(tb testing.TB) (*clientv3.Client, *fault.Faults) {
+	tb.Helper()
+	if b, ok := bubbles.Load(tb); ok {
+		c, _, f := interceptedIn(b.(*virtual.Bubble), prefix(tb))
+		return c, f
+	}
+	return intercepted(tb, server(tb).Endpoints()...)
+}
+
+// interceptedRemote is [remote] with the faults of [intercepted].
+func interceptedRemote(b *virtual.Bubble) (*testing.T, *clientv3.Client, *virtual.Network, *fault.Faults) {
+	c, network, f := interceptedIn(b, "client")
+	return b.T(), c, network, f
+}
+
 // counted is like [intercepted], but wraps the KV, Lease and Watcher of a client, which must not be in use yet.
+// The library then takes other paths, so it is only for tests of wrapped clients.
 func counted(tb testing.TB, client *clientv3.Client) *fault.Faults {
 	tb.Helper()
 	f := fault.Wrap(client)

@@ -26,14 +26,20 @@ type electionFixture struct {
 
 func newElectionFixture(tb testing.TB, c *etcdtest.Cluster) *electionFixture {
 	tb.Helper()
-	return newElectionFixtureOf(tb, c.Client(tb), c.Client(tb))
+	client, faults := intercepted(tb, c.Endpoints()...)
+	return newElectionFixtureOf(tb, client, faults, c.Client(tb))
 }
 
-// newElectionFixtureOf is newElectionFixture for clients in virtual time.
-func newElectionFixtureOf(tb testing.TB, client, outside *clientv3.Client) *electionFixture {
+// newVirtualElection is newElectionFixture in virtual time.
+func newVirtualElection(bubble *virtual.Bubble) *electionFixture {
+	inside, _, faults := interceptedIn(bubble, "inside")
+	outside, _ := bubble.Client("outside")
+	return newElectionFixtureOf(bubble.T(), inside, faults, outside)
+}
+
+func newElectionFixtureOf(tb testing.TB, client *clientv3.Client, faults *fault.Faults, outside *clientv3.Client) *electionFixture {
 	tb.Helper()
-	b := &electionFixture{name: prefix(tb), client: client, outside: outside}
-	b.faults = counted(tb, b.client)
+	b := &electionFixture{name: prefix(tb), client: client, faults: faults, outside: outside}
 	b.session = session(tb, b.client)
 	b.election = b.handle()
 	return b
@@ -102,9 +108,5 @@ func (b *electionFixture) delete(tb testing.TB, key string) {
 // virtualElectionTest runs a test in virtual time, on a server of its own.
 func virtualElectionTest(t *testing.T, test func(t *testing.T, b *electionFixture)) {
 	t.Helper()
-	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t, c, _ := remote(b)
-		outside, _ := b.Client("outside")
-		test(t, newElectionFixtureOf(t, c, outside))
-	})
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) { test(b.T(), newVirtualElection(b)) })
 }

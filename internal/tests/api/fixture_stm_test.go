@@ -41,8 +41,8 @@ type stmFixture struct {
 
 func newSTMFixture(tb testing.TB, c *etcdtest.Cluster) *stmFixture {
 	tb.Helper()
-	s := &stmFixture{name: prefix(tb), cluster: c, client: c.Client(tb), outside: c.Client(tb)}
-	s.faults = counted(tb, s.client)
+	s := &stmFixture{name: prefix(tb), cluster: c, outside: c.Client(tb)}
+	s.client, s.faults = intercepted(tb, c.Endpoints()...)
 	return s
 }
 
@@ -50,8 +50,8 @@ func newSTMFixture(tb testing.TB, c *etcdtest.Cluster) *stmFixture {
 func virtualSTMTest(t *testing.T, test func(t *testing.T, s *stmFixture)) {
 	t.Helper()
 	inVirtualTime(t, func(t *testing.T) {
-		s := &stmFixture{name: prefix(t), client: client(t), outside: client(t)}
-		s.faults = counted(t, s.client)
+		s := &stmFixture{name: prefix(t), outside: client(t)}
+		s.client, s.faults = interceptedClient(t)
 		test(t, s)
 	})
 }

@@ -23,8 +23,7 @@ func TestInspect(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	name := prefix(t)
-	looking := client(t)
-	calls := counted(t, looking)
+	looking, calls := interceptedClient(t)
 	inspect := func(opts ...concurrency.InspectOption) concurrency.Line {
 		t.Helper()
 		line, err := concurrency.Inspect(ctx, looking, name, opts...)
@@ -301,8 +300,8 @@ func TestInspect_MissingLeases(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	name := prefix(t)
-	looking, c := client(t), client(t)
-	calls := counted(t, looking)
+	c := client(t)
+	looking, calls := interceptedClient(t)
 
 	_, err := c.Put(ctx, name+"/1f", "")
 	require.NoError(t, err)
@@ -330,7 +329,7 @@ func TestInspect_MissingLeases(t *testing.T) {
 func TestInspect_Errors(t *testing.T) {
 	t.Parallel()
 	name := prefix(t)
-	c := client(t)
+	c, calls := interceptedClient(t)
 	inspect := func(ctx context.Context) error {
 		line, err := concurrency.Inspect(ctx, c, name, concurrency.WithLeases())
 		require.Zero(t, line)
@@ -338,7 +337,6 @@ func TestInspect_Errors(t *testing.T) {
 	}
 	holder := session(t, client(t))
 	require.NoError(t, concurrency.NewMutex(holder, name).Lock(t.Context()))
-	calls := counted(t, c)
 
 	t.Run("of the caller", func(t *testing.T) {
 		require.PanicsWithValue(t, "concurrency: Inspect: nil client", func() {

@@ -208,8 +208,7 @@ func TestLeaderStatus_Failover(t *testing.T) {
 
 func TestLeaderStatus_UnhealthyUntilJoined(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t, c, _ := remote(b)
-		faults := counted(t, c)
+		t, c, _, faults := interceptedRemote(b)
 		faults.Refuse(fault.Txn, 1000, codes.Unavailable, "etcdserver: no leader")
 		status, stop := runWithStatus(t, c, "mine")
 		defer stop()

@@ -117,7 +117,9 @@ func TestLocks_BatchOnFullStore(t *testing.T) {
 // The retry of a join puts the key again, behind which others have queued meanwhile.
 func TestLocks_RetriedJoinKeepsItsTicket(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
-		join := counted(t, s.client).HoldAnswer(fault.Txn, 1)
+		c, _, f := interceptedIn(s.Bubble, "intercepted")
+		s.Locks = openLocks(t, c)
+		join := f.HoldAnswer(fault.Txn, 1)
 		defer join.Open()
 		first := s.start("lock")
 		second := startBlocked(t, t.Context(), concurrency.NewMutex(session(t, s.outside), "lock").Lock)

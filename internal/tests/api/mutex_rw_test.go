@@ -62,9 +62,8 @@ func TestRWMutex_ReadersEnterTogether(t *testing.T) {
 	t.Parallel()
 	trip := 10 * time.Millisecond
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t, c, n := remote(b)
+		t, c, n, f := interceptedRemote(b)
 		n.SetRoundTrip(virtual.RoundTrip{Min: trip, Max: trip})
-		f := counted(t, c)
 		writer := concurrency.NewRWMutex(session(t, c), "lock")
 		s := session(t, c)
 		var mu sync.Mutex

@@ -18,12 +18,6 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
-func newVirtualElection(bubble *virtual.Bubble) *electionFixture {
-	inside, _ := bubble.Client("inside")
-	outside, _ := bubble.Client("outside")
-	return newElectionFixtureOf(bubble.T(), inside, outside)
-}
-
 // observation follows an election through Observe or Leaders, on a client of its own.
 type observation struct {
 	*electionFixture
@@ -31,6 +25,7 @@ type observation struct {
 	channel  bool // Observe, which reports neither vacancies nor errors
 	observer *concurrency.Session
 	network  *virtual.Network // of the observer
+	faults   *fault.Faults    // likewise
 	pull     func() (concurrency.Leader, error, bool)
 	rev      int64 // of the last report
 }
@@ -40,10 +35,10 @@ func eachObserver(t *testing.T, test func(t *testing.T, o *observation)) {
 	for _, name := range []string{"Observe", "Leaders"} {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, virtual.Options{}, func(bubble *virtual.Bubble) {
-				t, c, network := remote(bubble)
+				t, c, network, faults := interceptedRemote(bubble)
 				test(t, &observation{
 					electionFixture: newVirtualElection(bubble), t: t, channel: name == "Observe",
-					observer: session(t, c), network: network,
+					observer: session(t, c), network: network, faults: faults,
 				})
 			})
 		})
@@ -201,7 +196,7 @@ func TestObserver_SurvivesDisconnectionAndCompaction(t *testing.T) {
 func TestObserver_SurvivesBrokenWatches(t *testing.T) {
 	eachObserver(t, func(t *testing.T, o *observation) {
 		o.wins(t, o.election, "leader")
-		f := counted(t, o.observer.Client())
+		f := o.faults
 		f.BrokenWatch(1, rpctypes.ErrCompacted)
 		f.BrokenWatch(2, rpctypes.ErrNoLeader)
 		f.BrokenWatch(3, nil)
@@ -220,7 +215,7 @@ func TestObserver_SurvivesBrokenWatches(t *testing.T) {
 
 func TestObserver_ChangeBetweenReadAndWatch(t *testing.T) {
 	eachObserver(t, func(t *testing.T, o *observation) {
-		gate := counted(t, o.observer.Client()).Hold(fault.Watch, 1)
+		gate := o.faults.Hold(fault.Watch, 1)
 		o.start(t.Context())
 		o.reportsVacancy()
 		requireClosed(t, gate.Reached(), "the watch")
@@ -232,7 +227,7 @@ func TestObserver_ChangeBetweenReadAndWatch(t *testing.T) {
 
 func TestObserver_Ends(t *testing.T) {
 	eachObserver(t, func(t *testing.T, o *observation) {
-		f := counted(t, o.observer.Client())
+		f := o.faults
 		o.start(cancelled())
 		o.ends(context.Canceled)
 

@@ -21,8 +21,7 @@ func TestSessionDeadline(t *testing.T) {
 	t.Parallel()
 	t.Run("the sending of the last answered renewal, plus the TTL", func(t *testing.T) {
 		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-			t, c, _ := remote(b)
-			f := counted(t, c)
+			t, c, _, f := interceptedRemote(b)
 			before := time.Now()
 			s := session(t, c, concurrency.WithTTL(2))
 			first := s.Deadline()
@@ -49,8 +48,7 @@ func TestSessionDeadline(t *testing.T) {
 
 func TestSession_FirstDeadline(t *testing.T) {
 	t.Parallel()
-	c := client(t)
-	f := counted(t, c)
+	c, f := interceptedClient(t)
 	var answered time.Time
 	f.After(fault.Grant, 1, func(error) { answered = time.Now() })
 	s := session(t, c)
@@ -61,8 +59,7 @@ func TestSession_WithSafetyMargin(t *testing.T) {
 	t.Parallel()
 	t.Run("gives up this much before the lease could end", func(t *testing.T) {
 		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-			t, c, _ := remote(b)
-			f := counted(t, c)
+			t, c, _, f := interceptedRemote(b)
 			f.Refuse(fault.KeepAliveOnce, 1000, codes.Unavailable, "away")
 			before := time.Now()
 			s := session(t, c, concurrency.WithTTL(30), concurrency.WithSafetyMargin(29*time.Second))
@@ -75,9 +72,8 @@ func TestSession_WithSafetyMargin(t *testing.T) {
 	})
 	t.Run("that of a lease brought along", func(t *testing.T) {
 		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-			t, c, _ := remote(b)
+			t, c, _, f := interceptedRemote(b)
 			id := granted(t, c, 8)
-			f := counted(t, c)
 			s := session(t, c, concurrency.WithLease(id), concurrency.WithSafetyMargin(2*time.Second))
 			etcdtest.Eventually(t, func() bool { return f.Count(fault.KeepAliveOnce) > 3 }, "renewals")
 			require.NoError(t, s.Ctx().Err())
@@ -89,9 +85,8 @@ func TestSession_SafetyMargin(t *testing.T) {
 	t.Parallel()
 	t.Run("ends the session this much before the lease could end", func(t *testing.T) {
 		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-			t, c, _ := remote(b)
+			t, c, _, f := interceptedRemote(b)
 			outside, _ := b.Client("outside")
-			f := counted(t, c)
 			f.Refuse(fault.KeepAliveOnce, 1000, codes.Unavailable, "away")
 			before := time.Now()
 			s := session(t, c, concurrency.WithTTL(6), concurrency.WithSafetyMargin(5*time.Second))
@@ -110,8 +105,7 @@ func TestSession_SafetyMargin(t *testing.T) {
 	})
 	t.Run("leaves time for renewals", func(t *testing.T) {
 		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-			t, c, _ := remote(b)
-			f := counted(t, c)
+			t, c, _, f := interceptedRemote(b)
 			s := session(t, c, concurrency.WithTTL(5), concurrency.WithSafetyMargin(3*time.Second))
 			etcdtest.Eventually(t, func() bool { return f.Count(fault.KeepAliveOnce) > 5 }, "renewals for longer than it would live by one")
 			require.NoError(t, s.Ctx().Err())
@@ -120,8 +114,7 @@ func TestSession_SafetyMargin(t *testing.T) {
 	})
 	t.Run("that is negative, or not shorter than the TTL, is an error", func(t *testing.T) {
 		t.Parallel()
-		c := client(t)
-		f := counted(t, c)
+		c, f := interceptedClient(t)
 		for _, opts := range [][]concurrency.SessionOption{
 			{concurrency.WithSafetyMargin(-1)},
 			{concurrency.WithTTL(2), concurrency.WithSafetyMargin(2 * time.Second)},
@@ -145,10 +138,10 @@ func TestSession_SafetyMarginAndWithLease(t *testing.T) {
 	t.Parallel()
 	t.Run("counts from what is left of the lease", func(t *testing.T) {
 		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-			t, c, _ := remote(b)
+			t, c, _, f := interceptedRemote(b)
 			id := granted(t, c, 30)
 			b.Sleep(3 * time.Second)
-			counted(t, c).Refuse(fault.KeepAliveOnce, 1000, codes.Unavailable, "away")
+			f.Refuse(fault.KeepAliveOnce, 1000, codes.Unavailable, "away")
 			s := session(t, c, concurrency.WithLease(id), concurrency.WithSafetyMargin(10*time.Second))
 			require.Equal(t, 30*time.Second, s.TTL())
 			// The server reports whole seconds, rounded down.
@@ -157,8 +150,7 @@ func TestSession_SafetyMarginAndWithLease(t *testing.T) {
 	})
 	t.Run("a lease with less left than the margin is renewed first", func(t *testing.T) {
 		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-			t, c, _ := remote(b)
-			f := counted(t, c)
+			t, c, _, f := interceptedRemote(b)
 			id := granted(t, c, 4)
 			etcdtest.Eventually(t, func() bool {
 				resp, err := c.TimeToLive(t.Context(), id)
@@ -174,8 +166,7 @@ func TestSession_SafetyMarginAndWithLease(t *testing.T) {
 	})
 	t.Run("or else NewSession fails, and leaves the lease", func(t *testing.T) {
 		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-			t, c, _ := remote(b)
-			f := counted(t, c)
+			t, c, _, f := interceptedRemote(b)
 			id := granted(t, c, 4)
 			etcdtest.Eventually(t, func() bool {
 				resp, err := c.TimeToLive(t.Context(), id)

@@ -42,16 +42,16 @@ func TestNewSession_NamesTheServersThatDoNotAnswer(t *testing.T) {
 
 func TestNewSession_IsOneCall(t *testing.T) {
 	t.Parallel()
-	c := client(t)
-	f := counted(t, c)
+	c, f := interceptedClient(t)
 	session(t, c)
 	require.Equal(t, "Grant 1", f.String())
 }
 
 func TestNewSession_OnAClientThatIsClosedMeanwhile(t *testing.T) {
 	t.Parallel()
-	_, c := stalled(t)
-	f := counted(t, c)
+	p := proxy(t, server(t))
+	p.Stall()
+	c, f := intercepted(t, p.Endpoint())
 	sent := f.Hold(fault.Grant, 1)
 	call := etcdtest.Go(func() error {
 		_, err := concurrency.NewSession(c, concurrency.WithContext(t.Context()))
@@ -65,8 +65,8 @@ func TestNewSession_OnAClientThatIsClosedMeanwhile(t *testing.T) {
 
 func TestNewSession_OnALeaseThatCannotExistHasEnded(t *testing.T) {
 	t.Parallel()
-	ctx, c, name := t.Context(), client(t), prefix(t)
-	f := counted(t, c)
+	ctx, name := t.Context(), prefix(t)
+	c, f := interceptedClient(t)
 	s := session(t, c, concurrency.WithLease(-1))
 	require.EqualValues(t, -1, s.Lease())
 	requireClosed(t, s.Done(), "the session")
@@ -119,7 +119,7 @@ func TestNewSession_ThatFailsLeavesNoLease(t *testing.T) {
 	c := own.Client(t)
 
 	t.Run("without an answer it expires by itself", func(t *testing.T) {
-		f := fault.Wrap(c)
+		f := fault.Wrap(c) // with an ordinary client, the grant would be retried
 		defer f.Unwrap()
 		f.LoseAnswer(fault.Grant, 1, nil)
 		_, err := concurrency.NewSession(c, concurrency.WithTTL(shortTTL))

@@ -38,8 +38,8 @@ import (
 // predictable.
 func FuzzSTM(f *testing.F) {
 	cluster := etcdtest.New(f)
-	client, outside := cluster.Client(f), cluster.Client(f)
-	faults := counted(f, client)
+	outside := cluster.Client(f)
+	client, faults := intercepted(f, cluster.Endpoints()...)
 	f.Add([]byte{3, 1, 11, 3, 3, 8, 171, 224})      // reads a key, deletes a range around it, and reads a range
 	f.Add([]byte{3, 1, 11, 0x13, 4, 8, 13, 224, 8}) // reads a key that then changes, a range around it, and the key again
 	random := rand.New(rand.NewPCG(1, 0))
