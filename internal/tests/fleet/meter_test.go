@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/connectivity"
 
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+	"example.com/etcd/concurrency/internal/rawclient"
 )
 
 // unit is something that is counted.
@@ -42,7 +43,7 @@ type meter struct {
 }
 
 func (m *meter) dialOptions() []grpc.DialOption {
-	return []grpc.DialOption{grpc.WithChainUnaryInterceptor(m.invoke), grpc.WithChainStreamInterceptor(m.newStream)}
+	return rawclient.Own(grpc.WithChainUnaryInterceptor(m.invoke), grpc.WithChainStreamInterceptor(m.newStream))
 }
 
 // take returns the cost since the last call.
