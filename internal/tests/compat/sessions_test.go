@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -416,6 +417,7 @@ func nothingLeft(e *env) error {
 	holder := e.session(client, library.SessionOptions{})
 	e.must(holder.NewMutex(e.name).Lock(e.Context()))
 	ctx, cancel := context.WithCancel(e.Context())
+	defer cancel()
 	observed := s.NewElection(e.name + "-e").Observe(ctx)
 	m := s.NewMutex(e.name)
 	waiting := etcdtest.Go(func() error { return m.Lock(ctx) })
@@ -423,13 +425,24 @@ func nothingLeft(e *env) error {
 	e.must(campaign.Campaign(ctx, "a"))
 	next(observed, ample)
 	e.waitKeys(2)
+	if leftOver(before) == nil {
+		return errors.New("the case did not work: no goroutine of the package is found while it works")
+	}
 	cancel()
 	e.must(ends(waiting, e.soon(), context.Canceled))
 	e.must(s.Close())
 	e.must(holder.Close())
-	err := goleak.Find(before)
-	if err != nil && !strings.Contains(err.Error(), "/concurrency.") {
-		return nil // the client's and the server's own
+	return leftOver(before)
+}
+
+// packageFrame matches the functions of both packages and of this one's internals.
+var packageFrame = regexp.MustCompile(`/concurrency(/internal/\w+)?\.`)
+
+// leftOver returns an error if a goroutine of a package remains. Those of the client and the server may.
+func leftOver(ignore goleak.Option) error {
+	err := goleak.Find(ignore)
+	if err != nil && !packageFrame.MatchString(err.Error()) {
+		return nil
 	}
 	return err
 }
