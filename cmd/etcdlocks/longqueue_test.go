@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
@@ -21,8 +22,12 @@ func TestLongQueue(t *testing.T) {
 	table := mustRun(t, "-endpoints", server.Endpoints()[0], "report")
 	require.Equal(t, 1+waiters, strings.Count(table, "s of 60s"))
 
-	operator := server.Client(t)
-	requests := fault.Wrap(operator)
+	config := etcdtest.ClientConfig(server.Endpoints()...)
+	requests, opts := fault.Intercept()
+	config.DialOptions = opts
+	operator, err := clientv3.New(config)
+	require.NoError(t, err)
+	t.Cleanup(func() { operator.Close() })
 	o := options{names: []string{"report"}, evictToken: stuck.Rev()}
 	require.NoError(t, command{o, &connection{Client: operator}, &output{}}.evict(t.Context()))
 	require.Equal(t, 1, requests.Count(fault.Txn))

@@ -35,8 +35,13 @@ func TestSessionsOnOneLeaseShareTheirKeyTable(t *testing.T) {
 // etcd's lock service opens a session for each call and forgets it. Another call, whose join has no
 // answer, finds the key by which the first one holds.
 func TestSession_CleanupLeavesTheLockOfAnEarlierCallAlone(t *testing.T) {
-	client, ctx := etcdtest.New(t).Client(t), t.Context()
-	f := fault.Wrap(client)
+	config := etcdtest.ClientConfig(etcdtest.New(t).Endpoints()...)
+	f, opts := fault.Intercept()
+	config.DialOptions = opts
+	client, err := v3.New(config)
+	require.NoError(t, err)
+	t.Cleanup(func() { client.Close() })
+	ctx := t.Context()
 	granted, err := client.Grant(ctx, 60)
 	require.NoError(t, err)
 	call := func() *Handle {
