@@ -3,5 +3,5 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-go test -race -shuffle=on -count=1 -v -timeout=60m -run '^TestContract$' ./internal/tests/compat |
+scripts/must-test.sh go test -race -shuffle=on -count=1 -v -timeout=60m -run '^TestContract$' ./internal/tests/compat |
 	grep -E '^\||--- FAIL|_test\.go:|^panic|^ok|^FAIL'

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 // checkCalls finds calls that returned more than overdue after the end of their context, or after [Call.Due].
@@ -97,7 +99,7 @@ func checkErrors(h History, tally Tally) (found []Violation) {
 		tally.JudgeIf("error", listed)
 		documented := isAmong(c.Error, may) || c.reportsItsEnd()
 		wrong := listed && !documented
-		for _, internal := range []string{"future revision", "compacted"} {
+		for _, internal := range []string{rpctypes.ErrFutureRev.Error(), rpctypes.ErrCompacted.Error()} {
 			wrong = wrong || strings.Contains(c.Error, internal) && !strings.HasPrefix(c.Error, conflict)
 		}
 		if wrong {

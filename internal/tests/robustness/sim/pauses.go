@@ -3,9 +3,9 @@ package sim
 import (
 	"math/rand/v2"
 	"runtime"
-	"strings"
 	"time"
 
+	"example.com/etcd/concurrency/internal/etcdtest/stackdump"
 	"example.com/etcd/concurrency/internal/tests/robustness/history"
 	"example.com/etcd/concurrency/internal/tests/robustness/overlay"
 	"example.com/etcd/concurrency/internal/tests/robustness/workload"
@@ -38,7 +38,7 @@ func (p pauser) pause(caller uintptr) {
 	chosen, known := p.chosen[caller]
 	if !known {
 		function := runtime.FuncForPC(caller - 1).Name() // the return address may be in the next function
-		chosen = inLibrary(function) && p.rnd.IntN(4) == 0
+		chosen = stackdump.InLibrary(function) && p.rnd.IntN(4) == 0
 		p.chosen[caller] = chosen
 	}
 
@@ -46,11 +46,4 @@ func (p pauser) pause(caller uintptr) {
 		limit := longestPause >> p.rnd.IntN(8) // most pauses are much shorter
 		time.Sleep(between(p.rnd, time.Nanosecond, limit))
 	}
-}
-
-// inLibrary reports whether a function is part of the library, and not of what tests it.
-func inLibrary(function string) bool {
-	rest, ours := strings.CutPrefix(function, "example.com/etcd/concurrency")
-	testing := strings.HasPrefix(rest, "/internal/tests/") || strings.HasPrefix(rest, "/internal/etcdtest")
-	return ours && !testing
 }
