@@ -75,7 +75,12 @@ func TestLostSession_LoopReachesItsDeadline(t *testing.T) {
 				require.Equal(t, loss, call(ctx), "%s hides the loss", name)
 				synctest.Wait() // the timer of ctx may be due
 			}
-			require.ErrorIs(t, call(ctx), context.DeadlineExceeded, name)
+
+			want := context.DeadlineExceeded
+			if name == "DoubleBarrier" { // it reports the loss even then, so a caller may pass Session.Ctx
+				want = concurrency.ErrSessionExpired
+			}
+			require.ErrorIs(t, call(ctx), want, name)
 			cancel()
 		}
 	})
