@@ -96,31 +96,3 @@ func (s *optionSpy) Range(_ context.Context, _ *pb.RangeRequest, opts ...grpc.Ca
 	s.opts = opts
 	return nil, errors.ErrUnsupported
 }
-
-// kvService is a KV service that honors [WithoutLogin].
-type kvService struct{ pb.KVClient }
-
-func (s kvService) Range(ctx context.Context, r *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
-	return s.KVClient.Range(ctx, r, loginOptions(ctx, opts)...)
-}
-
-func (s kvService) Txn(ctx context.Context, r *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
-	return s.KVClient.Txn(ctx, r, loginOptions(ctx, opts)...)
-}
-
-// leaseService is a Lease service that honors [WithoutLogin].
-type leaseService struct{ pb.LeaseClient }
-
-func (s leaseService) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest, opts ...grpc.CallOption) (*pb.LeaseGrantResponse, error) {
-	return s.LeaseClient.LeaseGrant(ctx, r, loginOptions(ctx, opts)...)
-}
-
-func (s leaseService) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest, opts ...grpc.CallOption) (*pb.LeaseRevokeResponse, error) {
-	return s.LeaseClient.LeaseRevoke(ctx, r, loginOptions(ctx, opts)...)
-}
-
-func (s leaseService) LeaseTimeToLive(
-	ctx context.Context, r *pb.LeaseTimeToLiveRequest, opts ...grpc.CallOption,
-) (*pb.LeaseTimeToLiveResponse, error) {
-	return s.LeaseClient.LeaseTimeToLive(ctx, r, loginOptions(ctx, opts)...)
-}

@@ -1,0 +1,32 @@
+package rawclient
+
+import (
+	"context"
+	"slices"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// If a request ends with the status Canceled or DeadlineExceeded while its context lives, etcd's client sends it
+// again, even if it writes (unaryClientInterceptor in client/v3). That status may come from a proxy, or from the
+// timeout of an interceptor, after etcd has applied the request.
+
+type withoutResendKey struct{}
+
+// WithoutResend returns a context whose transactions etcd's client does not send again if they may have been applied.
+// It applies to Txn of [Client.KV], unless the program has replaced that API.
+func WithoutResend(ctx context.Context) context.Context {
+	return context.WithValue(ctx, withoutResendKey{}, true)
+}
+
+// cancelBeforeResend returns opts, with an option that calls cancel before the client looks at such a status.
+// [noRetriesOption] would also stop what is safe: the client's logins, and its retries after a learner's refusal.
+func cancelBeforeResend(opts []grpc.CallOption, cancel context.CancelFunc) []grpc.CallOption {
+	return append(slices.Clip(opts), grpc.OnFinish(func(err error) {
+		if code := status.Code(err); code == codes.Canceled || code == codes.DeadlineExceeded {
+			cancel()
+		}
+	}))
+}

@@ -1,0 +1,41 @@
+package rawclient
+
+import (
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	v3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+func TestWithoutResend(t *testing.T) {
+	for _, code := range []codes.Code{codes.Canceled, codes.DeadlineExceeded} {
+		var requests atomic.Int64
+		endpoint := serve(t, func(stream grpc.ServerStream) error {
+			if err := stream.RecvMsg(new(pb.TxnRequest)); err != nil {
+				return err
+			}
+			if requests.Add(1) <= 2 {
+				return status.Error(code, "from a proxy")
+			}
+			return stream.SendMsg(new(pb.TxnResponse))
+		})
+		client, err := v3.New(v3.Config{Endpoints: []string{endpoint}, Logger: zap.NewNop()})
+		require.NoError(t, err)
+		defer client.Close()
+		kv, put := New(client).KV(), v3.OpPut("key", "value")
+
+		_, err = kv.Txn(WithoutResend(t.Context())).Then(put).Commit()
+		require.ErrorIs(t, err, status.Error(code, "from a proxy"))
+		require.EqualValues(t, 1, requests.Load())
+
+		_, err = kv.Txn(t.Context()).Then(put).Commit()
+		require.NoError(t, err, "the client no longer resends after %v, so WithoutResend can go", code)
+		require.EqualValues(t, 3, requests.Load())
+	}
+}
