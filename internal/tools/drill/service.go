@@ -13,6 +13,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/failover"
+	"example.com/etcd/concurrency/internal/rawclient"
 	"example.com/etcd/concurrency/internal/retry"
 )
 
@@ -42,7 +43,8 @@ type replica struct {
 // runs until ctx ends.
 func (s *service) start(ctx context.Context, c *cluster) error {
 	for range replicas {
-		opts := []grpc.DialOption{grpc.WithStatsHandler(&meter{record: &s.record})}
+		// A real service has no meter, so it must not keep the library from sharing requests.
+		opts := rawclient.Own(grpc.WithStatsHandler(&meter{record: &s.record}))
 		if s.subject.failover {
 			opts = append(opts, failover.DialOptions()...)
 		}
