@@ -14,11 +14,13 @@
 // event with the gateway, which takes much CPU time too. To spare the machine and to keep the run short, this
 // package's Mutex has only the first load and skips the repeated events, unless -subjects names it.
 //
-// A service has the settings of docs/guide.md but a shorter TTL, and three replicas with a client each.
-// Two of them share the calls. A call waits for its lock, makes one write that is guarded by the lock, and
-// releases it. The third replica makes no calls. It holds a lock and leads an election, for both of which
-// another replica waits. Each replica watches a key that never changes, and the two with calls also read
-// that key at random times.
+// A service connects like that of docs/guide.md, but has a shorter TTL and shorter timeouts. With Locks it
+// has a safety margin. With this package's Mutex it has none, and differs from upstream's only in the import.
+//
+// Each service has three replicas with a client each. Two of them share the calls. A call waits for its
+// lock, makes one write that is guarded by the lock, and releases it. The third replica makes no calls. It
+// holds a lock and leads an election, for both of which another replica waits. Each replica watches a key
+// that never changes, and the two with calls also read that key at random times.
 //
 // Calls begin at independent random times, however long the earlier ones take. Only their number is
 // fixed, so the other figures vary from run to run. Without the failover options, etcd's client sends its

@@ -11,11 +11,10 @@ import (
 	"example.com/etcd/concurrency/internal/tests/library"
 )
 
-// mutexLocker uses the Mutex and the Election of either package.
+// mutexLocker uses the Mutex and the Election of either package, with the same options.
 type mutexLocker struct {
 	client *clientv3.Client
 	lib    library.Library
-	margin time.Duration
 
 	opening turn // guards session
 	session library.Session
@@ -24,8 +23,8 @@ type mutexLocker struct {
 	names map[string]turn // because a Mutex does not exclude the goroutines of its session
 }
 
-func newMutexLocker(client *clientv3.Client, lib library.Library, margin time.Duration) *mutexLocker {
-	return &mutexLocker{client: client, lib: lib, margin: margin, opening: newTurn(), names: map[string]turn{}}
+func newMutexLocker(client *clientv3.Client, lib library.Library) *mutexLocker {
+	return &mutexLocker{client: client, lib: lib, opening: newTurn(), names: map[string]turn{}}
 }
 
 func (l *mutexLocker) do(ctx context.Context, name string, maxWait time.Duration, work func(context.Context, clientv3.Cmp) error) error {
@@ -76,7 +75,7 @@ func (l *mutexLocker) liveSession(ctx context.Context) (library.Session, error) 
 	if err != nil {
 		return nil, err
 	}
-	l.session, err = l.lib.Open(l.client, library.SessionOptions{TTL: ttl, Lease: lease.ID, Margin: l.margin})
+	l.session, err = l.lib.Open(l.client, library.SessionOptions{TTL: ttl, Lease: lease.ID})
 	return l.session, err
 }
 

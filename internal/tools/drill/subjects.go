@@ -10,10 +10,10 @@ import (
 	"example.com/etcd/concurrency/internal/tests/library"
 )
 
-// The settings of the guide.
+// The times are shorter than those of docs/guide.md, so that a short event outlasts the TTL.
 const (
-	ttl     = 10 // seconds
-	margin  = 2 * time.Second
+	ttl     = 10              // seconds
+	margin  = 2 * time.Second // only for Locks and RunLeader; upstream has none
 	timeout = 2 * time.Second // for the lock, and again for the write
 )
 
@@ -44,11 +44,9 @@ type locker interface {
 	lead(ctx context.Context, name string, work func(context.Context) error) error
 }
 
-func upstreamMutex(client *clientv3.Client) locker {
-	return newMutexLocker(client, library.Upstream, 0)
-}
+func upstreamMutex(client *clientv3.Client) locker { return newMutexLocker(client, library.Upstream) }
 
-func ourMutex(client *clientv3.Client) locker { return newMutexLocker(client, library.Here, margin) }
+func ourMutex(client *clientv3.Client) locker { return newMutexLocker(client, library.Here) }
 
 func ourLocks(client *clientv3.Client) locker {
 	opts := []concurrency.SessionOption{concurrency.WithTTL(ttl), concurrency.WithSafetyMargin(margin), concurrency.WithContext(client.Ctx())}
