@@ -21,8 +21,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
-	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 const (
@@ -93,12 +93,11 @@ func TestAlerts(t *testing.T) {
 		"leader may not read its key": {
 			start: func(f *fleet) {
 				denied, standby := f.replica(), f.replica()
-				faults := fault.Wrap(denied.client)
 				f.after(0, func() { f.lead(denied, "leader", time.Hour) })
 				f.after(time.Second, func() { f.lead(standby, "leader", time.Hour) })
 				f.after(time.Minute, func() {
-					faults.Refuse(fault.Txn, 1, codes.PermissionDenied, "etcdserver: permission denied")
-					faults.Refuse(fault.Get, 1, codes.PermissionDenied, "etcdserver: permission denied")
+					denied.faults.Refuse(fault.Txn, 1, codes.PermissionDenied, "etcdserver: permission denied")
+					denied.faults.Refuse(fault.Get, 1, codes.PermissionDenied, "etcdserver: permission denied")
 				})
 			},
 			resolved: []string{"LockLost"},
@@ -196,7 +195,6 @@ func TestAlerts(t *testing.T) {
 		"rejected releases": {
 			start: func(f *fleet) {
 				r := f.replica()
-				faults := fault.Wrap(r.client)
 				session, err := r.locks.Session(f.ctx)
 				require.NoError(f.t, err)
 				for i := range 5 {
@@ -208,16 +206,15 @@ func TestAlerts(t *testing.T) {
 						assert.Error(f.t, mutex.Unlock(ctx))
 					})
 				}
-				faults.Refuse(fault.Txn, 1e6, codes.PermissionDenied, "etcdserver: permission denied")
+				r.faults.Refuse(fault.Txn, 1e6, codes.PermissionDenied, "etcdserver: permission denied")
 			},
 			firing: []string{"LockKeyLeftBehind"},
 		},
 		"retries": {
 			start: func(f *fleet) {
 				r := f.replica()
-				faults := fault.Wrap(r.client)
 				f.every(2*time.Second, func() {
-					faults.Refuse(fault.Txn, 4, codes.Unavailable, "etcdserver: leader changed")
+					r.faults.Refuse(fault.Txn, 4, codes.Unavailable, "etcdserver: leader changed")
 					f.hold(r, "orders", 0)
 				})
 			},
@@ -232,14 +229,14 @@ func TestAlerts(t *testing.T) {
 type fleet struct {
 	t        *testing.T
 	ctx      context.Context // canceled after the last scrape
-	etcd     *concurrencytest.Server
+	bubble   *virtual.Bubble
 	admin    *clientv3.Client
 	replicas []*replica
 	running  sync.WaitGroup
 }
 
 func (f *fleet) replica() *replica {
-	r := newReplica(f.t, f.etcd)
+	r := newReplica(f.bubble, fmt.Sprint("replica ", len(f.replicas)))
 	f.replicas = append(f.replicas, r)
 	return r
 }
@@ -314,10 +311,11 @@ func sleep(ctx context.Context, d time.Duration) error {
 // record plays an incident and returns the samples of each series in promtool's notation.
 func record(t *testing.T, start func(*fleet)) map[string][]string {
 	samples := map[string][]string{}
-	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
 		ctx, cancel := context.WithCancel(t.Context())
-		admin, _ := etcd.Client()
-		f := &fleet{t: t, ctx: ctx, etcd: etcd, admin: admin}
+		admin, _ := b.Client("admin")
+		f := &fleet{t: t, ctx: ctx, bubble: b, admin: admin}
 		defer f.running.Wait()
 		defer cancel()
 		start(f)

@@ -12,9 +12,9 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
-	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 // fail returns an error that looks like the end of a context.
@@ -68,7 +68,7 @@ func (c candidate) standBy(e *concurrency.Election, leave func() error) error {
 }
 
 func (c candidate) refuse() {
-	fault.Wrap(c.client).Refuse(fault.Txn, 1, codes.PermissionDenied, "etcdserver: permission denied")
+	c.faults.Refuse(fault.Txn, 1, codes.PermissionDenied, "etcdserver: permission denied")
 }
 
 // election_leading has to stay after a failure, or no alert fires when all candidates have failed.
@@ -146,10 +146,11 @@ func TestTrace_CandidateThatHasLeft(t *testing.T) {
 		}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				t := b.T()
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
-				r := newReplica(t, etcd)
+				r := newReplica(b, "replica")
 				require.Error(t, tc.leave(candidate{r, t, ctx}))
 				time.Sleep(3 * time.Minute)
 				values := scrape(t, r.registry)

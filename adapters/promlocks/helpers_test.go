@@ -15,24 +15,27 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/adapters/promlocks"
-	"example.com/etcd/concurrency/concurrencytest"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 // A replica is a process that exports metrics.
 type replica struct {
 	client   *clientv3.Client
-	network  *concurrencytest.Network
+	network  *virtual.Network
+	faults   *fault.Faults
 	registry *prometheus.Registry
 	trace    *concurrency.Trace
 	locks    *concurrency.Locks
 }
 
-func newReplica(t *testing.T, etcd *concurrencytest.Server) *replica {
-	r := &replica{registry: prometheus.NewPedanticRegistry()}
-	r.client, r.network = etcd.Client()
+func newReplica(b *virtual.Bubble, name string) *replica {
+	faults, opts := fault.Intercept()
+	r := &replica{faults: faults, registry: prometheus.NewPedanticRegistry()}
+	r.client, r.network = b.Client(name, opts...)
 	r.trace = promlocks.Trace(r.registry, nil)
 	r.locks = concurrency.NewLocks(r.client, concurrency.WithTTL(10), concurrency.WithTrace(r.trace))
-	t.Cleanup(func() {
+	b.T().Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		_ = r.locks.Close(ctx) // some tests end during an outage
