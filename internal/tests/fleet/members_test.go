@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+	"example.com/etcd/concurrency/internal/rawclient"
 	"example.com/etcd/concurrency/internal/retry"
 )
 
@@ -69,7 +70,7 @@ func (c *cluster) connect(opts []grpc.DialOption) *clientv3.Client {
 	}
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints: endpoints, Username: "user", Password: "secret", Logger: zap.NewNop(),
-		DialOptions: slices.Concat(transport, opts),
+		DialOptions: slices.Concat(rawclient.Own(transport...), opts),
 	})
 	require.NoError(c.T(), err)
 	return client

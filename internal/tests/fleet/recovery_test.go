@@ -15,6 +15,7 @@ import (
 
 	"example.com/etcd/concurrency/failover"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+	"example.com/etcd/concurrency/internal/rawclient"
 )
 
 var all = flag.Bool("all", false, "play all rows of TestRecovery instead of the sample")
@@ -158,7 +159,7 @@ func startReplicas(c *cluster, run func(*replica, context.Context), opts []grpc.
 
 	for range clients {
 		r := new(replica)
-		r.client = c.connect(append(slices.Clip(opts), grpc.WithChainStreamInterceptor(r.countStreams)))
+		r.client = c.connect(slices.Concat(opts, rawclient.Own(grpc.WithChainStreamInterceptor(r.countStreams))))
 		running.Go(func() { run(r, r.client.Ctx()) })
 		replicas = append(replicas, r)
 

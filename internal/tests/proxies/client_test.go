@@ -15,15 +15,16 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/failover"
+	"example.com/etcd/concurrency/internal/rawclient"
 )
 
-// connect adds the settings of the guide to config, and returns a client.
+// connect adds the settings of the guide to config, and returns a client that stays ordinary despite the options.
 func connect(t *testing.T, config clientv3.Config, opts ...grpc.DialOption) *clientv3.Client {
 	t.Helper()
 	config.DialTimeout = 5 * time.Second
 	config.DialKeepAliveTime = 10 * time.Second
 	config.DialKeepAliveTimeout = 5 * time.Second
-	config.DialOptions = append(failover.DialOptions(), opts...)
+	config.DialOptions = append(failover.DialOptions(), rawclient.Own(opts...)...)
 	client, err := clientv3.New(config)
 	require.NoError(t, err)
 	t.Cleanup(func() { client.Close() })
