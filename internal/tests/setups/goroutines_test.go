@@ -1,23 +1,19 @@
 package setups
 
 import (
-	"runtime"
 	"strings"
 	"testing/synctest"
+
+	"example.com/etcd/concurrency/internal/etcdtest/stackdump"
 )
 
 // goroutines returns the stacks of the bubble's goroutines by their IDs. Only one bubble may be running.
 func goroutines() map[string]string {
 	synctest.Wait()
-	buf := make([]byte, 128<<10)
-	n := runtime.Stack(buf, true)
-	for ; n == len(buf); n = runtime.Stack(buf, true) {
-		buf = make([]byte, 2*len(buf))
-	}
 	stacks := make(map[string]string)
-	for stack := range strings.SplitSeq(string(buf[:n]), "\n\n") {
-		if head, _, _ := strings.Cut(stack, "\n"); strings.Contains(head, "synctest bubble") {
-			stacks[strings.Fields(head)[1]] = stack
+	for _, g := range stackdump.All() {
+		if strings.Contains(g.Header, "synctest bubble") {
+			stacks[strings.Fields(g.Header)[1]] = g.String()
 		}
 	}
 	return stacks
