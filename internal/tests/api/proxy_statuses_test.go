@@ -5,20 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/gateway"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -65,23 +61,6 @@ func (r gatewayResponse) serveLikeEnvoy(w http.ResponseWriter, _ *http.Request) 
 	w.Header().Set("Grpc-Message", r.body)
 }
 
-// errorFrom returns the error that gRPC's client gets from the handler.
-func errorFrom(t *testing.T, handler http.HandlerFunc) error {
-	gateway := httptest.NewUnstartedServer(handler)
-	gateway.Config.Protocols = new(http.Protocols)
-	gateway.Config.Protocols.SetUnencryptedHTTP2(true)
-	gateway.Start()
-	defer gateway.Close()
-
-	conn, err := grpc.NewClient(gateway.Listener.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
-	require.NoError(t, err)
-	defer conn.Close()
-
-	_, err = pb.NewKVClient(conn).Range(t.Context(), &pb.RangeRequest{})
-	require.Error(t, err)
-	return err
-}
-
 func TestGateway_Statuses(t *testing.T) {
 	t.Parallel()
 	type row struct {
@@ -90,8 +69,8 @@ func TestGateway_Statuses(t *testing.T) {
 	}
 	rows := map[string]row{}
 	for _, r := range gatewayResponses {
-		rows[fmt.Sprintf("%d %q as a page", r.status, r.body)] = row{errorFrom(t, r.servePage), r.outage}
-		rows[fmt.Sprintf("%d %q from Envoy", r.status, r.body)] = row{errorFrom(t, r.serveLikeEnvoy), r.outage}
+		rows[fmt.Sprintf("%d %q as a page", r.status, r.body)] = row{gateway.ErrorFrom(t, r.servePage), r.outage}
+		rows[fmt.Sprintf("%d %q from Envoy", r.status, r.body)] = row{gateway.ErrorFrom(t, r.serveLikeEnvoy), r.outage}
 	}
 
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
