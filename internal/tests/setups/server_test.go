@@ -52,7 +52,7 @@ var (
 type server struct {
 	t        *testing.T
 	etcd     *etcdserver.EtcdServer
-	wire     *wire
+	wire     wire
 	roots    *x509.CertPool // nil without TLS
 	requests requestLog
 	admin    *clientv3.Client // in-process, so its requests are not counted
@@ -73,7 +73,9 @@ func serve(t *testing.T, o serverOptions, f func(*server)) {
 		}
 		rpc := v3rpc.Server(s.etcd, secure, nil, grpc.StatsHandler(&s.requests),
 			grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: embed.DefaultGRPCKeepAliveMinTime}))
-		go rpc.Serve(s.wire)
+		listener, err := s.wire.listen()
+		s.must(err)
+		go rpc.Serve(listener)
 		defer rpc.Stop()
 		f(s)
 	})

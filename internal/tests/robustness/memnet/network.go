@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// MaxLatency is the longest that data needs to arrive. It needs at least half of that.
+// MaxLatency is the longest that data needs to arrive on a network from [New]. It needs at least half of that.
 const MaxLatency = time.Millisecond
 
 // firstPort is where the ports begin that the network chooses.
@@ -21,17 +21,30 @@ const firstPort = 32768
 
 // A Network connects those who dial with those who listen. It ignores the host of an address.
 type Network struct {
-	observe func(data []byte)
+	handshake time.Duration // how long Dial takes
 
-	mu        sync.Mutex // guards the fields below, and is held while observe runs
-	rnd       *rand.Rand
+	mu        sync.Mutex // guards the fields below, and is held while latency runs
+	latency   func(data []byte) time.Duration
 	listeners map[int]*listener // by port
 	nextPort  int
 }
 
 // New returns a network that draws its latencies from the seed, and calls observe with all that is written.
 func New(seed uint64, observe func(data []byte)) *Network {
-	return &Network{observe: observe, rnd: rand.New(rand.NewPCG(seed, 0)), listeners: map[int]*listener{}, nextPort: firstPort}
+	rnd := rand.New(rand.NewPCG(seed, 0))
+	return newNetwork(2*MaxLatency, func(data []byte) time.Duration {
+		observe(data)
+		return MaxLatency - time.Duration(rnd.Int64N(int64(MaxLatency/2)))
+	})
+}
+
+// NewSteady returns a network on which all data needs half of the round trip to arrive. Connecting takes no time.
+func NewSteady(roundTrip time.Duration) *Network {
+	return newNetwork(0, func([]byte) time.Duration { return roundTrip / 2 })
+}
+
+func newNetwork(handshake time.Duration, latency func(data []byte) time.Duration) *Network {
+	return &Network{handshake: handshake, latency: latency, listeners: map[int]*listener{}, nextPort: firstPort}
 }
 
 // Listen is like [net.Listen].
@@ -55,13 +68,13 @@ func (n *Network) Listen(address string) (net.Listener, error) {
 	return l, nil
 }
 
-// Dial is like [net.Dialer.DialContext]. It takes a round trip.
+// Dial is like [net.Dialer.DialContext]. On a network from [New], it takes a round trip.
 func (n *Network) Dial(ctx context.Context, address string) (net.Conn, error) {
 	to, err := parse(address)
 	if err != nil {
 		return nil, opError("dial", err)
 	}
-	time.Sleep(2 * MaxLatency)
+	time.Sleep(n.handshake)
 	if err := ctx.Err(); err != nil {
 		return nil, opError("dial", err)
 	}
@@ -78,12 +91,11 @@ func (n *Network) Dial(ctx context.Context, address string) (net.Conn, error) {
 	return &conn{network: n, local: from, remote: to, in: down, out: up}, nil
 }
 
-// carry shows data to the observer, and returns when it is going to arrive.
+// carry returns when data that is written now is going to arrive.
 func (n *Network) carry(data []byte) time.Time {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.observe(data)
-	return time.Now().Add(MaxLatency - time.Duration(n.rnd.Int64N(int64(MaxLatency/2))))
+	return time.Now().Add(n.latency(data))
 }
 
 func parse(address string) (*net.TCPAddr, error) {
