@@ -37,6 +37,7 @@ if [ "${BASE:-}" ]; then
 	grep -q '^func NewLocks' "$tree"/*.go || rm -f "$tree/$module/locks_test.go"
 	grep -q '^func WithStatus' "$tree"/*.go || rm -f "$tree/$module"/fleet*_test.go
 	[ -d "$tree/failover" ] || rm -f "$tree/$module/fleet_service_test.go"
+	grep -qs '^func Own' "$tree"/internal/rawclient/*.go || rm -f "$tree/internal/etcdtest/fault/intercept.go"
 	build "$tree" base
 fi
 build . results
