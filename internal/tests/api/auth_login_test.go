@@ -1,13 +1,19 @@
 package api_test
 
 import (
+	"context"
 	"fmt"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/metadata"
 
@@ -59,4 +65,38 @@ func TestLogin_IsSharedByTheCallsThatNeedIt(t *testing.T) {
 			require.LessOrEqual(t, logins.Load(), int64(10))
 		})
 	}
+}
+
+func TestLogin_ThatHasFailedIsSentAgain(t *testing.T) {
+	t.Parallel()
+	cluster := authServer(t)
+	restrictedClient(t, cluster, "locks/")
+	cluster.Login("root", "secret")
+
+	var overloaded atomic.Bool
+	cfg := etcdtest.ClientConfig(cluster.Endpoint(0))
+	cfg.Username, cfg.Password = "guest", "secret"
+	cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainUnaryInterceptor(func(
+		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+	) error {
+		if strings.HasSuffix(method, "/Authenticate") && overloaded.CompareAndSwap(true, false) {
+			return rpctypes.ErrGRPCRequestTooManyRequests // which etcd's client does not retry
+		}
+		return invoke(ctx, method, req, reply, cc, opts...)
+	}))
+	c, _ := countingClient(t, cfg)
+
+	// Setting the same password voids the token.
+	_, err := rootOf(t, cluster).UserChangePassword(t.Context(), "guest", "secret")
+	require.NoError(t, err)
+	overloaded.Store(true)
+
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	_, err = concurrency.NewSTM(c, func(stm concurrency.STM) error {
+		stm.Get("locks/key")
+		return nil
+	}, concurrency.WithAbortContext(ctx))
+	require.NoError(t, err)
+	require.False(t, overloaded.Load(), "no login has failed")
 }
