@@ -10,17 +10,17 @@ import (
 	"example.com/etcd/concurrency/internal/tests/robustness/workload"
 )
 
-// holding selects the kinds of locks and elections whose holders notice a loss.
-func holding(name string) bool {
+// cutoffWork selects the kinds of locks and elections whose holders notice a loss.
+func cutoffWork(name string) bool {
 	return either("lock", "kinds", "context", "election")(name) && name != "lock/orphan" && name != "kinds/upstream"
 }
 
-// isolate makes a world in which holders keep their locks for long while rivals wait, and are cut off from the server or
+// cutOff makes a world in which holders keep their locks for long while rivals wait, and are cut off from the server or
 // evicted. So many holds end with a loss, and the next begins as soon as etcd allows it. In half of the worlds streams
 // fail too, so that only a read shows what has happened.
-func (p *Plan) isolate(rnd *rand.Rand, kinds workFunc) {
+func (p *Plan) cutOff(rnd *rand.Rand, kinds workFunc) {
 	p.removeFaults()
-	p.Kinds, p.Length = kinds(holding), min(p.Length, 4*time.Minute)
+	p.Kinds, p.Length = kinds(cutoffWork), min(p.Length, 4*time.Minute)
 	if rnd.IntN(2) == 0 {
 		p.Kinds = some(rnd, p.Kinds, 0.2)
 	}
