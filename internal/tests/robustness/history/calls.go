@@ -2,14 +2,11 @@ package history
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"math"
 	"slices"
 	"strings"
 	"time"
-
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 // checkCalls finds calls that returned more than overdue after the end of their context, or after [Call.Due].
@@ -30,103 +27,6 @@ func checkCalls(h History, overdue time.Duration, tally Tally) (found []Violatio
 		}
 	}
 	return found
-}
-
-// The texts of errors of this package and of etcd.
-const (
-	locked         = "mutex: Locked by another session"
-	sessionExpired = "mutex: session is expired"
-	leaseNotFound  = "etcdserver: requested lease not found"
-	leaseExpired   = sessionExpired + ": " + leaseNotFound // of functions that upstream does not have
-
-	// The beginning of ErrConflict, which names the cause of the last conflict, even if that is a compaction.
-	conflict = "concurrency: the transaction conflicts with others"
-
-	// Causes of a lost ownership. Do and Lead return them if their function does.
-	deadline   = sessionExpired + ": no renewal was answered before the deadline"
-	leaseGone  = sessionExpired + ": the server does not have the lease any more"
-	keyDeleted = sessionExpired + ": the key was deleted"
-
-	// The session was lost after the work, while the release was in flight.
-	notReleased = "concurrency: the work is done, but the release was not confirmed: " + sessionExpired
-)
-
-// legitimate lists the errors that calls may return while their context lives. Other errors are transient, and the package
-// has to retry. Operations that are not listed may return any error.
-var legitimate = map[string][]string{
-	"Lock":      {sessionExpired, leaseNotFound},
-	"TryLock":   {locked, sessionExpired, leaseNotFound},
-	"Campaign":  {sessionExpired, leaseNotFound},
-	"Do":        {sessionExpired, leaseNotFound, deadline, leaseGone, keyDeleted, notReleased},
-	"Lead":      {sessionExpired, leaseNotFound, deadline, leaseGone, keyDeleted, notReleased},
-	"Unlock":    {},
-	"Resign":    {},
-	"RunLeader": {},
-
-	"RunLeader on a lease": {leaseNotFound},
-
-	"LocalMutex.Lock":    {sessionExpired, leaseNotFound},
-	"LocalMutex.TryLock": {locked, sessionExpired, leaseNotFound},
-	"LocalMutex.Unlock":  {},
-	"Barrier.Wait":       {},
-	"Enter":              {sessionExpired, leaseNotFound},
-	"Leave":              {sessionExpired, leaseNotFound},
-
-	"RLock":         {sessionExpired, leaseNotFound},
-	"Acquire":       {sessionExpired, leaseNotFound},
-	"Lock of all":   {sessionExpired, leaseNotFound},
-	"TryRLock":      {locked, sessionExpired, leaseNotFound},
-	"TryAcquire":    {locked, sessionExpired, leaseNotFound},
-	"TryLock all":   {locked, sessionExpired, leaseNotFound},
-	"RUnlock":       {},
-	"Release":       {},
-	"Unlock of all": {},
-}
-
-// checkErrors finds errors that this package must not return: those that are neither legitimate nor that of a context
-// that has ended, and errors about revisions, which are internal to the package.
-func checkErrors(h History, tally Tally) (found []Violation) {
-	for _, c := range all(h, func(r Record) *Call { return r.Call }) {
-		if c.Package != Here || c.Error == "" {
-			continue
-		}
-		if c.Given {
-			tally.Excuse("error")
-			continue
-		}
-
-		may, listed := legitimate[c.Op]
-		tally.JudgeIf("error", listed)
-		documented := isAmong(c.Error, may) || c.reportsItsEnd()
-		wrong := listed && !documented
-		for _, internal := range []string{rpctypes.ErrFutureRev.Error(), rpctypes.ErrCompacted.Error()} {
-			wrong = wrong || strings.Contains(c.Error, internal) && !strings.HasPrefix(c.Error, conflict)
-		}
-		if wrong {
-			found = append(found, Violation{"error", c.Package, c.Return, fmt.Sprintf(
-				"%v: %s of %q failed after %v: %s", c.Who, c.Op, c.Name, c.Return-c.Call, c.Error)})
-		}
-	}
-	return found
-}
-
-// isAmong reports whether the text of an error is one that a call may return.
-func isAmong(text string, may []string) bool {
-	if text == leaseExpired {
-		return slices.Contains(may, leaseNotFound)
-	}
-
-	// Do and Lead return both the cause of a loss and the error of the release, but ErrNotReleased only if nothing else has failed.
-	if release, ok := strings.CutPrefix(text, keyDeleted+"; "); ok {
-		return slices.Contains(may, keyDeleted) && slices.Contains(may, release) && release != keyDeleted && release != notReleased
-	}
-	return slices.Contains(may, text)
-}
-
-// reportsItsEnd reports whether the context of the call has ended, and its error says so.
-func (c Call) reportsItsEnd() bool {
-	interrupted := strings.Contains(c.Error, context.Canceled.Error()) || strings.Contains(c.Error, context.DeadlineExceeded.Error())
-	return c.Ended > 0 && interrupted
 }
 
 // position identifies a session in a queue.

@@ -90,9 +90,11 @@ func checkCommits(h History, tally Tally) (found []Violation) {
 			found = append(found, Violation{what, t.Package, t.Return, fmt.Sprintf(
 				"%v, %s: %s=%q: %d times committed", t.Who, describe(t), key, value, times[[2]string{key, value}])})
 		}
+		if len(t.Writes) > 0 { // a commit is atomic, so one value shows what has become of its deletions too
+			tally.JudgeIf("doubled", !deletesOnly(t))
+			tally.JudgeIf("lost", !t.Unknown)
+		}
 		for key, value := range t.Writes {
-			tally.JudgeIf("doubled", value != "")
-			tally.JudgeIf("lost", value != "" && !t.Unknown)
 			switch n := times[[2]string{key, value}]; {
 			case value == "":
 			case n > 1:

@@ -64,8 +64,8 @@
 //
 // # Adding work
 //
-// Write a method of worker and give it a row in [Kinds], or in [Background] if it lasts as long as the run. List the
-// errors of a new operation in history/calls.go, or it may return any. What is checked of every call when it returns is in
+// Write a method of worker and give it a row in [Kinds], or in [Background] if it lasts as long as the run. If a new
+// operation has to outlast faults, list its errors in history/errors.go. What is checked of every call when it returns is in
 // promises.go, and of work under a lock in work.go. A new check counts each of its cases, with [Run.Judged] or
 // [Run.Excused].
 package workload

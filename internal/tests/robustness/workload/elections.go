@@ -116,11 +116,12 @@ func (w *worker) lead(ctx context.Context) {
 	}
 
 	c := call{op: "Lead", name: name, lease: s.lease, limit: w.patience()}
-	_ = w.call(ctx, c, w.withWork(c, lead, func(ctx context.Context) ownership {
-		o := w.owning(s, name, e.Rev(), e).within(ctx, s.ttl)
+	_ = w.call(ctx, c, w.withWork(c, lead, func(ctx, owned context.Context) ownership {
+		o := w.owning(s, name, e.Rev(), e).within(owned, s.ttl)
 		w.announce(name, e, value)
 		w.recordGrant(o, began)
-		w.hold(ctx, o)
+		w.hold(owned, o)
+		w.stopSlowly(ctx, o)
 		return o
 	}))
 }

@@ -77,7 +77,7 @@ func (w *worker) takeLocal(ctx context.Context, s *session, name string, m *conc
 	}
 	switch w.rnd.IntN(4) {
 	case 0:
-		_ = w.call(ctx, c, w.withWork(c, m.Do, func(ctx context.Context) ownership { return hold(ctx, true) }))
+		_ = w.call(ctx, c, w.withWork(c, m.Do, func(_, owned context.Context) ownership { return hold(owned, true) }))
 		return
 	case 1:
 		c.op = "LocalMutex.TryLock"
@@ -150,8 +150,8 @@ const (
 	longestPass  = time.Second
 )
 
-// passedOnTooLong finds sessions that passed a lock on for longer than that. It ignores those with faults since they were
-// opened, because the package measures round trips by releases, which the faults may have delayed.
+// passedOnTooLong finds sessions that passed a lock on for longer than that. Only longestPass holds for those with faults
+// since they were opened, because the package measures round trips by releases, which the faults may have delayed.
 func (r *Run) passedOnTooLong(h history.History) (found []history.Violation) {
 	for _, list := range h.Holds() {
 		since := map[int64]time.Duration{} // by token, when the session took the lock
@@ -167,9 +167,13 @@ func (r *Run) passedOnTooLong(h history.History) (found []history.Violation) {
 			}
 			n, all, kept := r.node(hold.Client), Span{r.shared[hold.Token], hold.Start}, hold.Start-taken
 			trip := n.LongestRoundTrip(all) + time.Millisecond // a call takes some time even without a round trip
-			calm := n.longestCalm(all, forever) == all.Length() && !n.retried(all)
-			r.judgedIf("served", calm)
-			if calm && kept > min(passingTrips*trip, longestPass) {
+			limit := longestPass + instant
+			if n.longestCalm(all, forever) == all.Length() && !n.retried(all) {
+				limit = min(passingTrips*trip, longestPass)
+			}
+
+			r.judgedIf("served", r.Plan.exact())
+			if r.Plan.exact() && kept > limit {
 				found = append(found, violation(n.lib.Name, "served", hold.Start,
 					"%v: %q was passed on by token %d, to number %d, %v after the session had taken it, with round trips of %v",
 					hold.Who, hold.Name, hold.Token, hold.Passed, kept, trip))

@@ -92,11 +92,7 @@ func (w *worker) windDown(o ownership) ownership {
 	if o.session != nil && o.session.lent {
 		c.op = StopOnLent
 	}
-	_ = w.call(context.Background(), c, func(ctx context.Context) error {
-		Pause(ctx, moment)
-		return nil
-	})
-	w.stopped.Store(int64(w.Now()))
+	w.stop(context.Background(), c, moment)
 	o.End += moment
 	if o.Deadline > 0 {
 		o.Deadline += moment

@@ -93,7 +93,8 @@ func (c *candidacy) run(ctx context.Context) error {
 	if c.rnd.IntN(3) == 0 {
 		opts = append(opts, concurrency.WithTrace(c.newTrace()))
 	}
-	return concurrency.RunLeader(ctx, c.client, runElection, c.value, c.serve, opts...)
+	work := func(leading context.Context, e *concurrency.Election) error { return c.serve(ctx, leading, e) }
+	return concurrency.RunLeader(ctx, c.client, runElection, c.value, work, opts...)
 }
 
 // followLeaders returns the function for WithLeaders, which must not be running or be called once stop is.
@@ -139,8 +140,8 @@ func (c *candidacy) glanceAtStatus(ctx context.Context) (stop func()) {
 	return cancel
 }
 
-// serve is the work.
-func (c *candidacy) serve(ctx context.Context, e *concurrency.Election) error {
+// serve is the work, with the context of RunLeader and that of the term.
+func (c *candidacy) serve(running, ctx context.Context, e *concurrency.Election) error {
 	wasWorking := c.working.Swap(true)
 	defer c.working.Store(false)
 	c.expect("run", !wasWorking, "RunLeader runs two functions")
@@ -149,7 +150,7 @@ func (c *candidacy) serve(ctx context.Context, e *concurrency.Election) error {
 	c.checkNewTerm(e.Session())
 
 	c.checkStatus(ctx, e)
-	c.holdLeadership(ctx, e)
+	c.holdLeadership(running, ctx, e)
 	if c.rnd.IntN(8) == 0 {
 		c.stepDown(ctx, e)
 	}
@@ -167,7 +168,7 @@ func (c *candidacy) serve(ctx context.Context, e *concurrency.Election) error {
 }
 
 // holdLeadership holds the leadership that RunLeader has acquired. If it was lost already, its context must have ended.
-func (c *candidacy) holdLeadership(ctx context.Context, e *concurrency.Election) {
+func (c *candidacy) holdLeadership(running, ctx context.Context, e *concurrency.Election) {
 	o := ownership{
 		Hold: history.Hold{
 			Who: c.who, Name: runElection, Token: e.Rev(), Lease: int64(c.leaseOf(e.Session())), Rev: e.Header().GetRevision(),
@@ -176,7 +177,9 @@ func (c *candidacy) holdLeadership(ctx context.Context, e *concurrency.Election)
 	}
 	switch {
 	case e.Key() != "":
-		c.hold(ctx, o.within(ctx, c.ttl))
+		o = o.within(ctx, c.ttl)
+		c.hold(ctx, o)
+		c.stopSlowly(running, o)
 	case ctx.Err() == nil:
 		c.violate("handle", "the election of RunLeader does not lead, and the context lives")
 	}
@@ -238,6 +241,6 @@ func (c *candidacy) checkReturn(err error) {
 		c.expect("run", err != nil, "RunLeader returned nil although its work did not lead to the end")
 	}
 	if c.last != nil {
-		c.checkRevoked("RunLeader", c.leaseOf(c.last.session), c.last.returned)
+		c.checkRevoked("RunLeader", c.leaseOf(c.last.session), c.promptSince(c.last.returned))
 	}
 }

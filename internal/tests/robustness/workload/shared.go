@@ -116,9 +116,10 @@ func (w *worker) takeTurns(ctx context.Context, name string, t turn) {
 
 func (w *worker) doTurn(ctx context.Context, s *session, name string, t turn) error {
 	c := call{op: "Do", name: name}
-	return w.callTurn(ctx, s, name, t, c.op, w.withWork(c, t.handle.Do, func(ctx context.Context) ownership {
-		o := w.owningTurn(s, name, t).within(ctx, s.ttl)
-		w.hold(ctx, o)
+	return w.callTurn(ctx, s, name, t, c.op, w.withWork(c, t.handle.Do, func(ctx, owned context.Context) ownership {
+		o := w.owningTurn(s, name, t).within(owned, s.ttl)
+		w.hold(owned, o)
+		w.stopSlowly(ctx, o)
 		return o
 	}))
 }

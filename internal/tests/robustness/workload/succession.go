@@ -58,7 +58,7 @@ func (w *worker) requestLock(ctx context.Context, replica *Node, lease clientv3.
 		}
 	}}
 	orphans := w.rnd.IntN(4) != 0 // otherwise the session ends with the request
-	err = w.call(ctx, call{op: "Lock for a caller", limit: w.patience()}, func(ctx context.Context) error {
+	err = w.call(ctx, call{op: "Lock for a caller", through: replica, limit: w.patience()}, func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		s, err := concurrency.NewSession(replica.client, concurrency.WithLease(lease), concurrency.WithContext(ctx), concurrency.WithTrace(trace))

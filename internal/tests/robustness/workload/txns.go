@@ -153,6 +153,7 @@ func (w *worker) transactAs(ctx context.Context, c call, level int, f func(a *at
 	})
 	w.checkRejection(c, owner, failure, err)
 	w.checkAttempts(c, allowed, made, err)
+	w.checkStarved(c, levels[level], Span{begun, w.Now()})
 
 	switch {
 	case last == nil: // no attempt was made
@@ -168,7 +169,6 @@ func (w *worker) transactAs(ctx context.Context, c call, level int, f func(a *at
 		abandon()
 	default:
 		w.deny(last.writes, err)
-		w.checkStarved(c, levels[level], Span{begun, w.Now()}, err)
 		abandon()
 	}
 }
@@ -230,20 +230,23 @@ func (r *Run) committedAfterAll(h history.History) (found []history.Violation) {
 	return found
 }
 
-// checkStarved checks a transaction that was not committed before its context ended. It ignores those that a silent
-// connection may have delayed, and RepeatableReads: there, every attempt reads key after key again, while other clients
+// checkStarved checks how long a transaction has taken, whether it was committed or not. It excuses those that a fault or
+// a compaction may have delayed, and RepeatableReads: there, every attempt reads key after key again, while other clients
 // write.
-func (w *worker) checkStarved(c call, level string, during Span, err error) {
-	if !w.here() || c.op == "wait" || !errors.Is(err, context.DeadlineExceeded) {
+func (w *worker) checkStarved(c call, level string, during Span) {
+	if !w.here() || c.op == "wait" {
 		return
 	}
 
-	if w.Plan.compacts() || level == "RepeatableReads" {
-		w.Excused("starved")
-		return
-	}
-	w.ifUndisturbed("starved", during, func(trip, silent time.Duration) {
-		if silent == 0 && during.Length() > 5*time.Second+30*trip {
+	w.atTheEnd(func() {
+		trip, silent, _ := w.unaffected(during)
+		if silent > 0 || w.Plan.compacts() || level == "RepeatableReads" {
+			w.Excused("starved")
+			return
+		}
+
+		w.Judged("starved")
+		if during.Length() > 5*time.Second+30*trip {
 			w.violateAt("starved", during.To, "%s was not committed within %v without a fault, with round trips of up to %v",
 				c.op, during.Length(), trip)
 		}

@@ -30,24 +30,25 @@ type job struct {
 	cause    error // of ctx, when the work returned
 }
 
-// withWork returns a function that calls do and checks the outcome. The work calls hold, and then sometimes fails.
-func (w *worker) withWork(c call, do doFunc, hold func(context.Context) ownership) func(context.Context) error {
+// withWork returns a function that calls do and checks the outcome. The work calls hold, with the context of the call and its
+// own, and then sometimes fails.
+func (w *worker) withWork(c call, do doFunc, hold func(ctx, owned context.Context) ownership) func(context.Context) error {
 	var j job
 	if w.oneIn(8) {
 		j.result, j.panics = errWork, w.rnd.IntN(4) == 0
 	}
 
-	work := func(ctx context.Context) error {
-		j.runs++
-		j.ctx, j.ended = ctx, w.endOf(ctx)
-		j.held = hold(ctx)
-		j.returned, j.cause = w.Now(), context.Cause(ctx)
-		if j.panics {
-			panic(j.result)
-		}
-		return j.result
-	}
 	return func(ctx context.Context) error {
+		work := func(owned context.Context) error {
+			j.runs++
+			j.ctx, j.ended = owned, w.endOf(owned)
+			j.held = hold(ctx, owned)
+			j.returned, j.cause = w.Now(), context.Cause(owned)
+			if j.panics {
+				panic(j.result)
+			}
+			return j.result
+		}
 		err := do.recovering(ctx, work)
 		w.checkJob(c, j, err)
 		return err

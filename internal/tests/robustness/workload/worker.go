@@ -27,7 +27,7 @@ type worker struct {
 	habit   *habit       // nil: none
 	number  int          // of values that it has written
 	failed  atomic.Bool  // a call of the current piece of work has failed
-	stopped atomic.Int64 // when its work had stopped after a signal, see windDown
+	stopped atomic.Int64 // when its work had last taken time to stop, see [worker.stop]
 }
 
 // work does random work until resting is closed or ctx ends.
@@ -86,6 +86,7 @@ type call struct {
 	lease    clientv3.LeaseID
 	kind     string        // of the lock for which it asks, see history.Hold
 	also     []string      // the further names of a MultiMutex
+	through  *Node         // whose client it uses; nil: the worker's
 	limit    time.Duration // of its context; 0: none; negative: the context has ended before the call
 	due      time.Duration // the longest that this package may take; 0: any time
 }
