@@ -92,7 +92,7 @@ func checkCommits(h History, tally Tally) (found []Violation) {
 		}
 		if len(t.Writes) > 0 { // a commit is atomic, so one value shows what has become of its deletions too
 			tally.JudgeIf("doubled", !deletesOnly(t))
-			tally.JudgeIf("lost", !t.Unknown)
+			tally.JudgeIf("lost", !deletesOnly(t) && !t.Unknown)
 		}
 		for key, value := range t.Writes {
 			switch n := times[[2]string{key, value}]; {

@@ -54,7 +54,8 @@ func (w *worker) takeLocal(ctx context.Context, s *session, name string, m *conc
 	arrival := s.arrivals.arrive(name, "", w.Now())
 	defer s.arrivals.leave(arrival)
 
-	hold := func(ctx context.Context, within bool) ownership {
+	// work is the context of the work of Do, and nil after Lock.
+	hold := func(ctx, work context.Context) ownership {
 		w.checkTurn(s.arrivals.serve(arrival))
 		defer w.exclude(s, name)()
 		o := w.owning(s, name, m.Rev(), m)
@@ -62,8 +63,8 @@ func (w *worker) takeLocal(ctx context.Context, s *session, name string, m *conc
 		if o.Passed = 1 + m.Seq(); o.Token == 0 || m.Rev() == 0 {
 			return o // lost already
 		}
-		if within {
-			o = o.within(ctx, s.ttl)
+		if work != nil {
+			o = o.within(work, s.ttl)
 		}
 		since := s.since
 		if s.adopted { // then sessions that had the lease before have measured releases, too
@@ -73,11 +74,14 @@ func (w *worker) takeLocal(ctx context.Context, s *session, name string, m *conc
 		w.shared[o.Token] = since
 		w.Run.mu.Unlock()
 		owned = w.hold(ctx, o)
+		if work != nil {
+			w.stopSlowly(ctx, o)
+		}
 		return o
 	}
 	switch w.rnd.IntN(4) {
 	case 0:
-		_ = w.call(ctx, c, w.withWork(c, m.Do, func(_, owned context.Context) ownership { return hold(owned, true) }))
+		_ = w.call(ctx, c, w.withWork(c, m.Do, hold))
 		return
 	case 1:
 		c.op = "LocalMutex.TryLock"
@@ -90,7 +94,7 @@ func (w *worker) takeLocal(ctx context.Context, s *session, name string, m *conc
 			return
 		}
 	}
-	hold(ctx, false)
+	hold(ctx, nil)
 	c.op, c.limit = "LocalMutex.Unlock", w.patience()
 	_ = w.call(ctx, c, m.Unlock)
 	w.checkReleased(c.op, name, owned)
