@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 )
 
@@ -24,8 +25,10 @@ func WithoutResend(ctx context.Context) context.Context {
 // cancelBeforeResend returns opts, with an option that calls cancel before the client looks at such a status.
 // [noRetriesOption] would also stop what is safe: the client's logins, and its retries after a learner's refusal.
 func cancelBeforeResend(opts []grpc.CallOption, cancel context.CancelFunc) []grpc.CallOption {
-	return append(slices.Clip(opts), grpc.OnFinish(func(err error) {
-		if code := status.Code(err); code == codes.Canceled || code == codes.DeadlineExceeded {
+	var server peer.Peer
+	return append(slices.Clip(opts), grpc.Peer(&server), grpc.OnFinish(func(err error) {
+		sent := server.Addr != nil // otherwise it has timed out while it waited for a connection
+		if code := status.Code(err); sent && (code == codes.Canceled || code == codes.DeadlineExceeded) {
 			cancel()
 		}
 	}))

@@ -1,8 +1,11 @@
 package rawclient
 
 import (
+	"context"
+	"net"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -38,4 +41,45 @@ func TestWithoutResend(t *testing.T) {
 		require.NoError(t, err, "the client no longer resends after %v, so WithoutResend can go", code)
 		require.EqualValues(t, 3, requests.Load())
 	}
+}
+
+func TestWithoutResend_RequestThatWasNotSent(t *testing.T) {
+	endpoint := serve(t, func(stream grpc.ServerStream) error {
+		if err := stream.RecvMsg(new(pb.TxnRequest)); err != nil {
+			return err
+		}
+		return stream.SendMsg(new(pb.TxnResponse))
+	})
+
+	// There is no connection until the first attempt has timed out.
+	timedOut := make(chan struct{})
+	dial := func(ctx context.Context, _ string) (net.Conn, error) {
+		select {
+		case <-timedOut:
+		case <-ctx.Done():
+		}
+		return new(net.Dialer).DialContext(ctx, "tcp", endpoint)
+	}
+	var attempts atomic.Int64
+	limitFirst := func(
+		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+	) error {
+		if attempts.Add(1) == 1 {
+			defer close(timedOut)
+			limited, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
+			defer cancel()
+			ctx = limited
+		}
+		return invoke(ctx, method, req, reply, cc, opts...)
+	}
+	client, err := v3.New(v3.Config{
+		Endpoints: []string{endpoint}, Logger: zap.NewNop(),
+		DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial), grpc.WithChainUnaryInterceptor(limitFirst)},
+	})
+	require.NoError(t, err)
+	defer client.Close()
+
+	_, err = New(client).KV().Txn(WithoutResend(t.Context())).Then(v3.OpPut("key", "value")).Commit()
+	require.NoError(t, err)
+	require.EqualValues(t, 2, attempts.Load())
 }
