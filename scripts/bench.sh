@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs benchmarks in rounds and compares the libraries with benchstat. The raw results go to
-# .build/bench/results.txt. maintainers/benchmarks.md describes the variables.
+# .build/bench/results.txt. docs/benchmarks.md describes the variables.
 #
 #	[ONLY=pattern] [ROUNDS=5] [WINDOW=400ms] [BASE=commit] [PROFILE=1] scripts/bench.sh [flags]
 set -euo pipefail

@@ -18,7 +18,7 @@ func BenchmarkFreeLock(b *testing.B) {
 		all    = andLocks(upstreamLock, mutexLock, mutexDo, localMutexDo, sessionPerLock)
 		shared = andLocks(upstreamLock, mutexLock, mutexDo, localMutexDo)
 		pair   = andLocks(upstreamLock)
-		fine   = []int{1, 4, 16, 64, 256, 1024}
+		fine   = []int{1, 4, 8, 16, 64, 256, 1024}
 		coarse = []int{1, 16, 256, 1024}
 	)
 	for _, group := range []struct {
