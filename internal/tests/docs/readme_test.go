@@ -28,8 +28,11 @@ const (
 // program matches a program of a page, and the output that the page shows.
 var program = regexp.MustCompile("(?ms)^```go\n(.*?)^```\n(?:\nIt prints\n\n((?:    .*?\n)+))?")
 
+var packageClause = regexp.MustCompile(`(?m)^package `)
+
 // TestPrograms pastes each program of README.md and docs/ into a new module. A program has to end by itself, without an
-// error, and print what the page shows. A program that is a test has to pass.
+// error, and print what the page shows. A program that is a test has to pass. A block without a package clause is added to
+// the end of the page's first program.
 func TestPrograms(t *testing.T) {
 	pages, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
 	require.NoError(t, err)
@@ -44,8 +47,12 @@ func TestPrograms(t *testing.T) {
 		for _, match := range all {
 			t.Run(filepath.Base(page), func(t *testing.T) {
 				t.Parallel()
-				prints := regexp.MustCompile(`(?m)^    `).ReplaceAllString(string(match[2]), "")
-				try(t, string(match[1]), prints)
+				source, prints := string(match[1]), string(match[2])
+				if !packageClause.MatchString(source) {
+					source = strings.TrimSuffix(string(all[0][1]), "}\n") + source + "}\n"
+					prints = string(all[0][2]) + prints
+				}
+				try(t, source, regexp.MustCompile(`(?m)^    `).ReplaceAllString(prints, ""))
 			})
 		}
 	}
