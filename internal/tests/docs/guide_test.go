@@ -37,12 +37,18 @@ func TestGuide(t *testing.T) {
 	run(t, dir, "go", "mod", "edit", "-module", module+"/try") // so that ship_test.go may import internal packages
 	run(t, dir, "go", "vet", "-mod=mod", ".")
 
-	t.Run("the service ships an order once, and revokes its lease when it stops", func(t *testing.T) {
+	t.Run("the service ships an order once, reports as the leader, and revokes its leases when it stops", func(t *testing.T) {
 		run(t, dir, "go", "build", "-ldflags=-s -w", "-o", "service.exe", ".")
 		listen := freeAddress(t)
-		var logs bytes.Buffer
+		stderr, err := os.Create(filepath.Join(t.TempDir(), "stderr"))
+		require.NoError(t, err)
+		defer stderr.Close()
+		logs := func() string {
+			text, _ := os.ReadFile(stderr.Name())
+			return string(text)
+		}
 		cmd := exec.CommandContext(t.Context(), filepath.Join(dir, "service.exe"), "-endpoints", server.Endpoint(0), "-listen", listen)
-		cmd.Stderr = &logs
+		cmd.Stderr = stderr
 		require.NoError(t, cmd.Start())
 		exited := etcdtest.Go(cmd.Wait)
 
@@ -51,9 +57,11 @@ func TestGuide(t *testing.T) {
 			await(t, http.MethodPost, "http://"+listen+"/ship?order=42", "shipped\n")
 		}
 		await(t, http.MethodGet, "http://"+listen+"/metrics", `lock_acquired_total{name="locks/orders"}`)
+		await(t, http.MethodGet, "http://"+listen+"/metrics", `election_leading{name="leaders/reporter"} 1`)
+		require.Eventually(t, func() bool { return strings.Contains(logs(), "report shipped=") }, time.Minute, 10*time.Millisecond)
 		require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
 		require.NoError(t, exited.Wait(t))
-		require.Equal(t, 1, strings.Count(logs.String(), "shipping order=42"), logs.String())
+		require.Equal(t, 1, strings.Count(logs(), "shipping order=42"), logs())
 		leases, err := server.Client(t).Leases(t.Context())
 		require.NoError(t, err)
 		require.Empty(t, leases.Leases)
