@@ -15,7 +15,7 @@ import (
 var (
 	waitingDesc     = gaugeDesc("lock_waiting", "Calls that are waiting for another holder.")
 	heldDesc        = gaugeDesc("lock_held", "Locks currently held.", "name")
-	longestHoldDesc = gaugeDesc("lock_longest_hold_seconds", "Age of the oldest hold that still blocks its name.", "name")
+	longestHoldDesc = gaugeDesc("lock_longest_hold_seconds", "Age of the oldest hold. A lost one counts only while it blocks goroutines of its own process.", "name")
 	longestWaitDesc = gaugeDesc("lock_longest_wait_seconds", "Age of the oldest acquisition in progress.", "name")
 	leadingDesc     = gaugeDesc("election_leading", "1 on the leader, 0 on a standby and after a failure.", "name")
 )
