@@ -10,7 +10,7 @@ permissions:
 
 jobs:
   linux:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04 # another release has other packages of etcd and Prometheus
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
