@@ -28,10 +28,13 @@ func Text() string {
 	for size := typicalStack * runtime.NumGoroutine(); ; size *= 2 {
 		buf := make([]byte, size)
 		if n := runtime.Stack(buf, true); n < size {
-			return string(buf[:n])
+			return unescape(string(buf[:n]))
 		}
 	}
 }
+
+// unescape restores the dots in the last element of a package's path, which the names of its functions have as %2e.
+func unescape(names string) string { return strings.ReplaceAll(names, "%2e", ".") }
 
 // All returns all goroutines.
 func All() (all []Goroutine) {
@@ -58,7 +61,7 @@ func Library(except ...string) []Goroutine {
 // InLibrary reports whether the function with that full name is part of the library. It is not if an exception, such as
 // "/internal/member.", follows the module's path in the name.
 func InLibrary(function string, except ...string) bool {
-	name, inModule := strings.CutPrefix(function, Module)
+	name, inModule := strings.CutPrefix(unescape(function), Module)
 	begins := func(prefix string) bool { return strings.HasPrefix(name, prefix) }
 	return inModule && (begins(".") || begins("/")) &&
 		!slices.ContainsFunc(tooling, begins) && !slices.ContainsFunc(except, begins)
