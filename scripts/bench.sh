@@ -33,6 +33,8 @@ if [ "${BASE:-}" ]; then
 	tree=$out/base
 	rm -rf "$tree" && mkdir -p "$tree"
 	git archive "$BASE" -- . ":!$module" ':!internal/etcdtest' | tar -xf - -C "$tree"
+	old=$(sed -n 's/^module //p' "$tree/go.mod") # differs before make rename
+	find "$tree" -name '*.go' -exec sed -i.orig "s,\"$old\([\"/]\),\"$(go list -m)\1," {} +
 	tar -cf - go.mod go.sum internal/etcdtest $module | tar -xf - -C "$tree"
 	grep -q '^func NewLocks' "$tree"/*.go || rm -f "$tree/$module/locks_test.go"
 	grep -q '^func WithStatus' "$tree"/*.go || rm -f "$tree/$module"/fleet*_test.go

@@ -47,8 +47,9 @@ type release struct {
 	// Tests is a pattern for go test -skip.
 	Obsolete struct{ Tests, Because string }
 
-	root string // of the working tree
-	dir  string // with the files of the version
+	root   string // of the working tree
+	dir    string // with the files of the version
+	module string // the module path in dir
 }
 
 // load returns the root of the working tree and the releases.
@@ -74,6 +75,7 @@ func TestReleased(t *testing.T) {
 		t.Run(r.Version, func(t *testing.T) {
 			t.Parallel()
 			r.checkOut(t)
+			r.takeCurrentPath(t)
 			r.remove(t, peerDir)
 			for _, file := range r.Peer {
 				r.copyCurrent(t, filepath.Join(peerDir, file))
@@ -111,8 +113,8 @@ func command(t *testing.T, dir, name string, args ...string) string {
 	return out.String()
 }
 
-// checkOut writes the files of the version to its folder, with the present go.mod, so that no other modules are
-// needed.
+// checkOut writes the files of the version to its folder, with the present requirements, so that no other modules are
+// needed. The version keeps its module path, by which some of its tests recognize goroutines.
 func (r *release) checkOut(t *testing.T) {
 	err := exec.CommandContext(t.Context(), "git", "-C", r.root, "cat-file", "-e", r.Version+"^{commit}").Run()
 	require.NoError(t, err, "this clone does not have the released version %s. "+
@@ -122,6 +124,7 @@ func (r *release) checkOut(t *testing.T) {
 	archive := filepath.Join(t.TempDir(), "released.tar")
 	command(t, r.root, "git", "archive", "-o", archive, r.Version)
 	command(t, r.dir, "tar", "-xf", archive)
+	r.module = modulePath(t, r.dir)
 	r.copyCurrent(t, "go.mod")
 	r.copyCurrent(t, "go.sum")
 }
@@ -135,10 +138,11 @@ func (r *release) remove(t *testing.T, pattern string) {
 	}
 }
 
-// copyCurrent copies a file from the working tree to the folder of the version.
+// copyCurrent copies a file from the working tree to the folder of the version, under the module path there.
 func (r *release) copyCurrent(t *testing.T, file string) {
 	data, err := os.ReadFile(filepath.Join(r.root, file))
 	require.NoError(t, err)
+	data = changePath(data, modulePath(t, r.root), r.module)
 	require.NoError(t, os.MkdirAll(filepath.Join(r.dir, filepath.Dir(file)), 0o700))
 	require.NoError(t, os.WriteFile(filepath.Join(r.dir, file), data, 0o600))
 }
