@@ -5,7 +5,6 @@ package install
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -40,7 +39,12 @@ func TestInstall(t *testing.T) {
 	source := strings.ReplaceAll(string(program[1]), "localhost:2379", endpoint)
 
 	m := newMachine(t)
-	for _, section := range []string{"From a checkout", "From a Git server", "From a module proxy"} {
+	sections := []string{"From a checkout", "From a Git server", "From a module proxy"}
+	if !strings.Contains(readPage(t, root, "docs/install.md"), "is a placeholder") {
+		// The folder of modules stands in for the public proxy in all later steps.
+		sections = []string{"From a checkout", "From a module proxy", "With go get"}
+	}
+	for _, section := range sections {
 		t.Run(section, func(t *testing.T) {
 			dir := t.TempDir()
 			require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(source), 0o600))
@@ -105,79 +109,4 @@ func revision(t *testing.T, server *etcdtest.Cluster) int64 {
 	resp, err := server.Client(t).Get(t.Context(), "key")
 	require.NoError(t, err)
 	return resp.Header.Revision
-}
-
-// machine stands for the reader's: it has a checkout, a Git server, a folder for modules, and its own
-// configuration and caches.
-type machine struct {
-	checkout, modules string
-	env               []string
-}
-
-func newMachine(t *testing.T) *machine {
-	dir := t.TempDir()
-	m := &machine{checkout: filepath.Join(dir, "checkout"), modules: filepath.Join(dir, "modules"), env: os.Environ()}
-	settings, err := exec.CommandContext(t.Context(), "go", "env", "GOMODCACHE", "GOPROXY").Output()
-	require.NoError(t, err)
-	cache, proxy, _ := strings.Cut(strings.TrimSpace(string(settings)), "\n")
-	// Other modules come from this machine's cache, where their checksums have been verified. With -trimpath,
-	// they are compiled once and not for every folder. `go env -w` changes goenv.
-	goenv := filepath.Join(dir, "goenv")
-	require.NoError(t, os.WriteFile(goenv, []byte(
-		"GOPROXY=file://"+cache+"/cache/download,"+proxy+"\nGOPRIVATE="+private+"\nGOSUMDB=off\nGOFLAGS=-modcacherw -trimpath\n"), 0o600))
-	gitconfig := filepath.Join(dir, "gitconfig")
-	require.NoError(t, os.WriteFile(gitconfig, []byte(
-		"[url \"file://"+dir+"/server/\"]\n\tinsteadOf = https://git.corp.example/\n"), 0o600))
-	for _, name := range []string{"GOPROXY", "GOSUMDB", "GOFLAGS", "GOPRIVATE", "GONOPROXY", "GONOSUMDB", "MAKEFLAGS"} {
-		m.env = append(m.env, name+"=")
-	}
-	m.env = append(m.env, "GOENV="+goenv, "GOMODCACHE="+filepath.Join(dir, "cache"), "GOWORK=off",
-		"GIT_CONFIG_GLOBAL="+gitconfig, "GIT_ALLOW_PROTOCOL=file:https")
-	repository := filepath.Join(dir, "server/infra/concurrency.git")
-	m.run(t, root, "git clone -q --bare . "+repository+" && git clone -q . "+m.checkout)
-	m.run(t, repository, "git update-ref refs/heads/main HEAD && git symbolic-ref HEAD refs/heads/main")
-	return m
-}
-
-// run runs a shell script in the folder.
-func (m *machine) run(t *testing.T, dir, script string) {
-	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "bash", "-euc", script)
-	cmd.Dir, cmd.Env = dir, m.env
-	out, err := cmd.CombinedOutput()
-	require.NoError(t, err, "%s\n%s", script, out)
-}
-
-// follow runs the commands of a section for the module in the folder.
-func (m *machine) follow(t *testing.T, dir, section string) {
-	t.Helper()
-	for _, block := range m.commands(t, section) {
-		if block.inCheckout {
-			m.run(t, m.checkout, block.script)
-		} else {
-			m.run(t, dir, block.script)
-		}
-	}
-}
-
-// block is a block of commands on the page.
-type block struct {
-	inCheckout bool // and not in the reader's module
-	script     string
-}
-
-// commands returns the blocks of a section that say where to run them, with the paths of this machine.
-func (m *machine) commands(t *testing.T, section string) (blocks []block) {
-	page, err := os.ReadFile(filepath.Join(root, "docs/install.md"))
-	require.NoError(t, err)
-	_, text, found := strings.Cut(string(page), "\n## "+section+"\n")
-	require.True(t, found)
-	text, _, _ = strings.Cut(text, "\n## ")
-	text = strings.NewReplacer("/path/to/checkout", m.checkout, "$HOME/goproxy", m.modules).Replace(text)
-	for _, match := range regexp.MustCompile(`(?m)^In (the checkout|your module|any folder)\b.*:\n\n((?:    .*\n)+)`).
-		FindAllStringSubmatch(text, -1) {
-		blocks = append(blocks, block{match[1] == "the checkout", match[2]})
-	}
-	require.NotEmpty(t, blocks)
-	return blocks
 }

@@ -3,6 +3,7 @@
 package install
 
 import (
+	"go/format"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -12,9 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// These two files differ in the import path, and so in the order of their imports.
-const (
-	importsUpstream = `package try
+// These two files differ in the import path, and so perhaps in the order of their imports.
+var (
+	importsUpstream = formatted(`package try
 
 import (
 	_ "fmt"
@@ -23,8 +24,8 @@ import (
 
 // Mutex has a comment too.
 type Mutex = locks.Mutex
-`
-	importsOurs = `package try
+`)
+	importsOurs = formatted(`package try
 
 import (
 	locks "example.com/etcd/concurrency" // a comment
@@ -33,8 +34,16 @@ import (
 
 // Mutex has a comment too.
 type Mutex = locks.Mutex
-`
+`)
 )
+
+func formatted(source string) string {
+	text, err := format.Source([]byte(source))
+	if err != nil {
+		panic(err)
+	}
+	return string(text)
+}
 
 // TestMigration pastes the commands for moving to this package, and those for going back.
 func TestMigration(t *testing.T) {
