@@ -1,6 +1,7 @@
 //go:build check
 
-// Package install follows docs/install.md and docs/migration.md. `make installation` runs it.
+// Package install follows docs/install.md and docs/migration.md. `make installation` runs it, except for the
+// rehearsal of a release, which is `make rehearsal`.
 package install
 
 import (

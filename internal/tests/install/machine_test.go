@@ -17,6 +17,7 @@ import (
 // configuration and caches.
 type machine struct {
 	checkout, modules string
+	server, gitconfig string // the folder of git.corp.example, and the configuration that says so
 	pages             string // the folder with the pages that the reader follows
 	env               []string
 }
@@ -32,15 +33,15 @@ func newMachine(t *testing.T) *machine {
 	goenv := filepath.Join(dir, "goenv")
 	require.NoError(t, os.WriteFile(goenv, []byte(
 		"GOPROXY=file://"+cache+"/cache/download,"+proxy+"\nGOPRIVATE="+private+"\nGOSUMDB=off\n"), 0o600))
-	gitconfig := filepath.Join(dir, "gitconfig")
-	require.NoError(t, os.WriteFile(gitconfig, []byte(
-		"[url \"file://"+dir+"/server/\"]\n\tinsteadOf = https://git.corp.example/\n"), 0o600))
+	m.server, m.gitconfig = filepath.Join(dir, "server"), filepath.Join(dir, "gitconfig")
+	require.NoError(t, os.WriteFile(m.gitconfig, []byte(
+		"[url \"file://"+m.server+"/\"]\n\tinsteadOf = https://git.corp.example/\n"), 0o600))
 	for _, name := range []string{"GOPROXY", "GOSUMDB", "GOPRIVATE", "GONOPROXY", "GONOSUMDB", "MAKEFLAGS"} {
 		m.env = append(m.env, name+"=")
 	}
 	m.env = append(m.env, "GOENV="+goenv, "GOMODCACHE="+filepath.Join(dir, "cache"), "GOWORK=off",
-		"GOFLAGS=-modcacherw -trimpath", "GIT_CONFIG_GLOBAL="+gitconfig, "GIT_ALLOW_PROTOCOL=file:https")
-	repository := filepath.Join(dir, "server/infra/concurrency.git")
+		"GOFLAGS=-modcacherw -trimpath", "GIT_CONFIG_GLOBAL="+m.gitconfig, "GIT_ALLOW_PROTOCOL=file:https")
+	repository := filepath.Join(m.server, "infra/concurrency.git")
 	m.run(t, root, "git clone -q --bare . "+repository+" && git clone -q . "+m.checkout)
 	m.run(t, repository, "git update-ref refs/heads/main HEAD && git symbolic-ref HEAD refs/heads/main")
 	return m
