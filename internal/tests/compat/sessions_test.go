@@ -9,7 +9,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,6 +24,7 @@ import (
 
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/stackdump"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 	"example.com/etcd/concurrency/internal/tests/library"
 )
@@ -435,13 +435,15 @@ func nothingLeft(e *env) error {
 	return leftOver(before)
 }
 
-// packageFrame matches the functions of both packages and of this one's internals.
-var packageFrame = regexp.MustCompile(`/concurrency(/internal/\w+)?\.`)
+// inEitherPackage reports whether the function with that full name is part of this library or of upstream's package.
+func inEitherPackage(function string) bool {
+	return stackdump.InLibrary(function) || strings.HasPrefix(function, "go.etcd.io/etcd/client/v3/concurrency.")
+}
 
 // leftOver returns an error if a goroutine of a package remains. Those of the client and the server may.
 func leftOver(ignore goleak.Option) error {
 	err := goleak.Find(ignore)
-	if err != nil && !packageFrame.MatchString(err.Error()) {
+	if err != nil && !slices.ContainsFunc(strings.Fields(err.Error()), inEitherPackage) {
 		return nil
 	}
 	return err
