@@ -112,18 +112,18 @@ func with(changes ...change) row {
 
 // sample is what make test plays.
 var sample = []row{
-	with(busy),
-	with(own(3)),
 	with(work(25 * ms)),
 }
 
 // chosen differ from the plain counter in few respects, so a failure points to its cause.
 var chosen = []row{
 	with(),
+	with(busy),
 	with(goroutines(2)),
 	with(clients(4)),
 	with(level(concurrency.RepeatableReads)),
 	with(own(1)),
+	with(own(3)),
 	with(own(8)),
 	with(own(3), half),
 	with(own(3), uneven),
