@@ -1,5 +1,4 @@
-// Command rename changes the module path in all files that Git tracks. `make rename` runs it. It is a module of its
-// own, so that the programs that use the package don't depend on golang.org/x/mod.
+// Command rename changes the module path in all files that Git tracks. `make rename` runs it.
 //
 // A page marks text that holds only while the path is a placeholder, and has its replacement in a comment:
 //
@@ -16,9 +15,10 @@ import (
 	"fmt"
 	"log"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
+
+	"example.com/etcd/concurrency/internal/tools/publish/git"
 )
 
 func main() {
@@ -55,7 +55,7 @@ func plan(repository, path string) (files, error) {
 		return nil, err
 	}
 	// Untracked files would keep the old path, and Git couldn't undo the rename alone.
-	status, err := git(repository, "status", "--porcelain", "--untracked-files=normal")
+	status, err := git.Output(repository, "status", "--porcelain", "--untracked-files=normal")
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +67,7 @@ func plan(repository, path string) (files, error) {
 
 // read returns the regular files that Git tracks.
 func read(repository string) (files, error) {
-	names, err := git(repository, "ls-files", "-z")
+	names, err := git.Output(repository, "ls-files", "-z")
 	if err != nil {
 		return nil, err
 	}
@@ -84,14 +84,4 @@ func read(repository string) (files, error) {
 		tracked[name] = string(text)
 	}
 	return tracked, nil
-}
-
-func git(repository string, args ...string) (string, error) {
-	cmd := exec.Command("git", append([]string{"-C", repository}, args...)...)
-	cmd.Stderr = os.Stderr
-	out, err := cmd.Output()
-	if err != nil {
-		return "", fmt.Errorf("%v: %w", cmd, err)
-	}
-	return string(out), nil
 }

@@ -1,6 +1,5 @@
 // Command modproxy writes a version of a module into a folder that works as a module proxy, as
-// https://go.dev/ref/mod#goproxy-protocol describes it. It is a module of its own, so that the programs that
-// use the package don't depend on golang.org/x/mod.
+// https://go.dev/ref/mod#goproxy-protocol describes it. `make module` runs it.
 package main
 
 import (
@@ -21,6 +20,8 @@ import (
 	"golang.org/x/mod/module"
 	"golang.org/x/mod/semver"
 	"golang.org/x/mod/zip"
+
+	"example.com/etcd/concurrency/internal/tools/publish/git"
 )
 
 func main() {
@@ -65,11 +66,11 @@ func write(repository, version, to string) (paths []string, err error) {
 	if version != "" {
 		ref = "refs/tags/" + version
 	}
-	out, err := git(repository, "log", "-1", "--format=%H %cI", ref)
+	out, err := git.Output(repository, "log", "-1", "--format=%H %cI", ref)
 	if err != nil {
 		return nil, err
 	}
-	commit, committed, _ := strings.Cut(strings.TrimSpace(string(out)), " ")
+	commit, committed, _ := strings.Cut(strings.TrimSpace(out), " ")
 	date, err := time.Parse(time.RFC3339, committed)
 	if err != nil {
 		return nil, err
@@ -181,24 +182,14 @@ func publish(dir, version string, date time.Time, to string) (path string, err e
 
 // extract writes the files of the tag to dir.
 func extract(repository, tag, dir string) error {
-	archive, err := git(repository, "archive", "--format=tar", tag)
+	archive, err := git.Output(repository, "archive", "--format=tar", tag)
 	if err != nil {
 		return err
 	}
 	tar := exec.Command("tar", "-xf", "-", "-C", dir)
-	tar.Stdin, tar.Stderr = bytes.NewReader(archive), os.Stderr
+	tar.Stdin, tar.Stderr = strings.NewReader(archive), os.Stderr
 	if err := tar.Run(); err != nil {
 		return fmt.Errorf("%v: %w", tar, err)
 	}
 	return nil
-}
-
-func git(repository string, args ...string) ([]byte, error) {
-	cmd := exec.Command("git", append([]string{"-C", repository}, args...)...)
-	cmd.Stderr = os.Stderr
-	out, err := cmd.Output()
-	if err != nil {
-		return nil, fmt.Errorf("%v: %w", cmd, err)
-	}
-	return out, nil
 }

@@ -1,5 +1,0 @@
-module example.com/etcd/concurrency/internal/tools/modproxy
-
-go 1.26.0
-
-require golang.org/x/mod v0.42.0
