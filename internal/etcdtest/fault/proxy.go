@@ -155,7 +155,8 @@ func (p *Proxy) pass(client net.Conn) {
 	c := &conn{client: client, server: server, done: make(chan struct{})}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.stopped {
+	// A Sever or Close that came during the dial has missed this connection.
+	if p.refuse || p.stopped {
 		c.close()
 		return
 	}

@@ -93,6 +93,32 @@ func TestProxyCut(t *testing.T) {
 	require.Equal(t, "meanwhile", string(resp.Events[0].Kv.Value))
 }
 
+// The server gets a connection a moment before the proxy notes it. Only some of the rounds call Sever within that moment.
+func TestProxySeverClosesAConnectionThatIsBeingDialed(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer listener.Close()
+	proxy, err := fault.NewProxy(listener.Addr().String())
+	require.NoError(t, err)
+	defer proxy.Close()
+
+	for range 500 {
+		proxy.Accept()
+		client, err := net.Dial("tcp", strings.TrimPrefix(proxy.Endpoint(), "http://"))
+		require.NoError(t, err)
+		accepted, err := listener.Accept()
+		require.NoError(t, err)
+		proxy.Sever()
+
+		_, err = accepted.Write([]byte("x"))
+		require.NoError(t, err)
+		_, err = client.Read(make([]byte, 1))
+		require.Error(t, err, "the connection has survived")
+		client.Close()
+		accepted.Close()
+	}
+}
+
 func TestProxyDelay(t *testing.T) {
 	const delay, calls = 50 * time.Millisecond, 1000
 	client, proxy := through(t)
