@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 
@@ -93,6 +94,40 @@ func TestConnection_Password(t *testing.T) {
 	mustRun(t, "-evict", token, "a/held", "--user", "root:a:b")
 	require.Contains(t, mustRun(t, "a", "--user", "viewer:secret"), "is free")
 	require.ErrorContains(t, run(ctx, &output{}, []string{"b", "--user", "viewer:secret"}), "permission denied")
+}
+
+func TestConnection_ColonInUser(t *testing.T) {
+	c, ctx := etcdtest.New(t, etcdtest.Config(func(_ int, cfg *embed.Config) { cfg.BcryptCost = 4 })), t.Context()
+	admin := c.Client(t)
+	for _, user := range []string{"root", "system:operator", "certified", "certified:operator", "operator:"} {
+		_, err := admin.UserAddWithOptions(ctx, user, "secret", &clientv3.UserAddOptions{NoPassword: user == "certified"})
+		require.NoError(t, err)
+		_, err = admin.UserGrantRole(ctx, user, "root")
+		require.NoError(t, err)
+	}
+	_, err := admin.AuthEnable(ctx)
+	require.NoError(t, err)
+	t.Setenv("ETCDCTL_ENDPOINTS", c.Endpoint(0))
+
+	for _, login := range []struct {
+		user, password string
+		want           error
+	}{
+		{"system:operator", "secret", nil},
+		{"certified:operator", "secret", nil},
+		{"operator:", "secret", nil},
+		{"root:secret", "another user's", nil},
+		{"root:wrong", "secret", rpctypes.ErrAuthFailed},
+		{"system:operator", "wrong", rpctypes.ErrAuthFailed},
+	} {
+		t.Run(login.user, func(t *testing.T) {
+			require.Equal(t, login.want, run(ctx, &output{}, []string{"-user", login.user, "-password", login.password, "a"}))
+			t.Setenv("ETCDCTL_PASSWORD", login.password)
+			require.Equal(t, login.want, run(ctx, &output{}, []string{"-user", login.user, "a"}))
+			t.Setenv("ETCDCTL_USER", login.user)
+			require.Equal(t, login.want, run(ctx, &output{}, []string{"a"}))
+		})
+	}
 }
 
 func TestConnection_Refused(t *testing.T) {

@@ -18,7 +18,15 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
+// asCommand is a variable with which the test binary acts as etcdlocks.
+const asCommand = "ETCDLOCKS_TEST_AS_COMMAND"
+
 func TestMain(m *testing.M) {
+	if os.Getenv(asCommand) != "" {
+		main()
+		return
+	}
+
 	etcdtest.UnsetEtcdctlVariables()
 	goleak.VerifyTestMain(m, etcdtest.IgnoreServer()...)
 }

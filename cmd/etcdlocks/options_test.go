@@ -1,6 +1,8 @@
 package main
 
 import (
+	"os"
+	"os/exec"
 	"strings"
 	"testing"
 
@@ -99,6 +101,28 @@ func TestOptions_FormatFromEnvironment(t *testing.T) {
 		o, err := parse(append(c.args, "a"))
 		require.NoError(t, err, c)
 		require.Equal(t, c.asJSON, o.asJSON, c)
+	}
+}
+
+func TestOptions_IgnoredVariables(t *testing.T) {
+	cluster(t)
+	usual := mustRun(t, "-json", "a")
+	for variable, warning := range map[string]string{
+		"ETCDCTL_DISCOVERY_SRV":      `^etcdlocks: ETCDCTL_DISCOVERY_SRV is ignored; connecting to .*127.0.0.1:\d+\n$`,
+		"ETCDCTL_AUTH_JWT_TOKEN":     `^etcdlocks: ETCDCTL_AUTH_JWT_TOKEN is ignored.*\n$`,
+		"ETCDCTL_DISCOVERY_SRV_NAME": `^$`, // which has no effect alone
+	} {
+		t.Run(variable, func(t *testing.T) {
+			var stdout, stderr output
+			cmd := exec.Command(os.Args[0], "-json", "a")
+			cmd.Env = append(os.Environ(), asCommand+"=1", variable+"=secret.invalid")
+			cmd.Stdout, cmd.Stderr = &stdout, &stderr
+			require.NoError(t, cmd.Run())
+
+			require.Equal(t, usual, stdout.String())
+			require.Regexp(t, warning, stderr.String())
+			require.NotContains(t, stderr.String(), "secret")
+		})
 	}
 }
 
