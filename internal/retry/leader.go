@@ -9,6 +9,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/metadata"
+
+	"example.com/etcd/concurrency/internal/rawclient"
 )
 
 // A member that is cut off from its peers holds a request for seven seconds. If the request requires
@@ -57,9 +59,13 @@ func (c anyMemberContext) Value(key any) any {
 	return c.Context.Value(key)
 }
 
-// leaderSearch is how long [Read] and [Write] look for a member that has a leader. It is enough for
-// an election among the servers.
-const leaderSearch = 5 * time.Second
+// These say how long a request looks for a member that has a leader, before it waits in one that has none.
+const (
+	// leaderSearch is enough for an election among the servers.
+	leaderSearch = 5 * time.Second
+	// commitLeaderSearch is about as long as etcd's client keeps trying: a hundred times seven seconds.
+	commitLeaderSearch = 12 * time.Minute
+)
 
 // Read sends a request for a function that does not retry. It calls send again only if a member has refused
 // the request unseen, for its token or for lack of a leader. send has to use [Client.KV] or [Client.Lease].
@@ -67,14 +73,19 @@ const leaderSearch = 5 * time.Second
 // If no member has a leader for five seconds, the request is sent without requiring one, so the caller
 // gets the errors that it would get without Read. If ctx itself requires a leader, the first refusal
 // is returned.
-func Read[R any](ctx context.Context, c *Client, send func(context.Context) (R, error)) (resp R, err error) {
+func Read[R any](ctx context.Context, c *Client, send func(context.Context) (R, error)) (R, error) {
+	return seekLeader(ctx, c, leaderSearch, send)
+}
+
+// seekLeader is [Read] with a search of the given length.
+func seekLeader[R any](ctx context.Context, c *Client, search time.Duration, send func(context.Context) (R, error)) (resp R, err error) {
 	attempt := func(ctx context.Context) (err error) {
 		resp, err = send(ctx)
 		return err
 	}
 	if !RequiresLeader(ctx) {
 		withLeader := &leaderContext{ctx}
-		for n, began := 0, time.Now(); time.Since(began) < leaderSearch; n++ {
+		for n, began := 0, time.Now(); time.Since(began) < search; n++ {
 			if err = c.withToken(withLeader, attempt); !errors.Is(err, rpctypes.ErrNoLeader) {
 				return resp, err
 			}
@@ -116,8 +127,22 @@ func likeClient[API, R any](
 // Write is [Read] for a request that must not be applied twice. If the program has wrapped client.KV, it
 // calls send only once, because the wrapper may report the refusal of a second request of its own.
 func Write[R any](ctx context.Context, c *Client, send func(context.Context) (R, error)) (R, error) {
+	return write(ctx, c, leaderSearch, send)
+}
+
+// Commit is [Write] for a transaction that etcd's client must not send again either, see [rawclient.WithoutResend].
+//
+// It waits out a lost quorum here and not in a member. A member would end the wait with a timeout, which unlike a
+// refusal does not prove that nothing was applied.
+func Commit(ctx context.Context, c *Client, send func(context.Context) (*v3.TxnResponse, error)) (*v3.TxnResponse, error) {
+	return write(ctx, c, commitLeaderSearch, func(ctx context.Context) (*v3.TxnResponse, error) {
+		return send(rawclient.WithoutResend(ctx))
+	})
+}
+
+func write[R any](ctx context.Context, c *Client, search time.Duration, send func(context.Context) (R, error)) (R, error) {
 	if c.KVReplaced() {
 		return send(ctx)
 	}
-	return Read(ctx, c, send)
+	return seekLeader(ctx, c, search, send)
 }

@@ -70,10 +70,9 @@ func TestMemberWithoutALeader_DelaysNoCall(t *testing.T) {
 	})
 }
 
-// leaderless returns a client whose members all lack a leader once lose has been called. It counts their refusals.
-func leaderless(b *virtual.Bubble, wrapped bool) (c *clientv3.Client, lose func(), refusals *atomic.Int64) {
-	var lost atomic.Bool
-	refusals = new(atomic.Int64)
+// leaderless returns a client whose members all lack a leader while lost is true. It counts their refusals.
+func leaderless(b *virtual.Bubble, wrapped bool) (c *clientv3.Client, lost *atomic.Bool, refusals *atomic.Int64) {
+	lost, refusals = new(atomic.Bool), new(atomic.Int64)
 	c, _ = b.Client("client", grpc.WithChainUnaryInterceptor(func(
 		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 	) error {
@@ -92,7 +91,7 @@ func leaderless(b *virtual.Bubble, wrapped bool) (c *clientv3.Client, lose func(
 	if wrapped {
 		counted(b.T(), c)
 	}
-	return c, func() { lost.Store(true) }, refusals
+	return c, lost, refusals
 }
 
 func TestClusterWithoutALeader_GetsFewRequests(t *testing.T) {
@@ -130,11 +129,11 @@ func TestClusterWithoutALeader_GetsFewRequests(t *testing.T) {
 			t.Run(name+suffix, func(t *testing.T) {
 				virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 					t := b.T()
-					c, lose, refusals := leaderless(b, wrapped)
+					c, lost, refusals := leaderless(b, wrapped)
 					s, err := concurrency.NewSession(c)
 					require.NoError(t, err)
 					b.Sleep(2 * time.Second)
-					lose()
+					lost.Store(true)
 					ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 					defer cancel()
 					require.ErrorIs(t, call(ctx, s), context.DeadlineExceeded)
@@ -162,5 +161,19 @@ func TestMemberWithoutALeader_DelaysNoReadOfAWrappedClient(t *testing.T) {
 			}))
 			b.Sleep(2 * time.Second)
 		}
+	})
+}
+
+func TestClusterWithoutALeader_ProclaimGetsTheErrorOfItsMember(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		c, lost, _ := leaderless(b, false)
+		e := concurrency.NewElection(session(t, c), "job")
+		require.NoError(t, e.Campaign(t.Context(), "old"))
+
+		lost.Store(true)
+		defer lost.Store(false)
+		require.Equal(t, rpctypes.ErrTimeout, within(t, 13*time.Second, func() error { return e.Proclaim(t.Context(), "new") }))
 	})
 }

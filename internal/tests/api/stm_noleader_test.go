@@ -1,6 +1,7 @@
 package api_test
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -55,4 +56,42 @@ func TestSTM_ReadWaitsForALeader(t *testing.T) {
 		require.InDelta(t, 120, givesUpAfter().Seconds(), 30)
 		require.InDelta(t, 10, givesUpAfter(concurrency.WithAbortContext(clientv3.WithRequireLeader(t.Context()))).Seconds(), 4)
 	})
+}
+
+func TestSTM_CommitWithoutAQuorum(t *testing.T) {
+	t.Parallel()
+	for name, tc := range map[string]struct {
+		outage, timeout time.Duration
+		requiresLeader  bool
+		want            error
+		after           time.Duration
+	}{
+		"waits it out":          {outage: 25 * time.Second, timeout: time.Hour, after: 25 * time.Second},
+		"ends with its context": {outage: time.Hour, timeout: 20 * time.Second, want: context.DeadlineExceeded, after: 20 * time.Second},
+		"gives up at last":      {outage: time.Hour, timeout: time.Hour, want: rpctypes.ErrTimeout, after: 12*time.Minute + 7*time.Second},
+		"requires a leader":     {outage: time.Hour, timeout: time.Hour, requiresLeader: true, want: rpctypes.ErrNoLeader},
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				t := b.T()
+				ctx, cancel := context.WithTimeout(t.Context(), tc.timeout)
+				defer cancel()
+				if tc.requiresLeader {
+					ctx = clientv3.WithRequireLeader(ctx)
+				}
+				c, lost, refusals := leaderless(b, false)
+				lost.Store(true)
+				defer time.AfterFunc(tc.outage, func() { lost.Store(false) }).Stop()
+
+				began := time.Now()
+				_, err := concurrency.NewSTM(c, write([]string{"x"}), concurrency.WithAbortContext(ctx))
+				require.ErrorIs(t, err, tc.want)
+				require.WithinDuration(t, began.Add(tc.after), time.Now(), time.Second)
+				require.LessOrEqual(t, float64(refusals.Load()), 10+4*tc.after.Seconds(), "the pauses grow")
+				if tc.want == nil {
+					require.EqualValues(t, 1, etcdtest.Keys(t, c, "x")[0].Version)
+				}
+			})
+		})
+	}
 }
