@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/metadata"
 
 	"example.com/etcd/concurrency/internal/batch"
 	"example.com/etcd/concurrency/internal/contexts"
@@ -168,7 +169,8 @@ func (e *Entry) Release(ctx context.Context, next *Entry) (loss, err error) {
 func (e *Entry) finishRelease(ctx context.Context, d deletion, trace *hooks.Deletion) {
 	t := e.held.Ticket
 	if d.pending {
-		e.continueCleanup(ctx, t, &cleanup{trace: trace, done: make(chan struct{})})
+		callerMD, _ := metadata.FromOutgoingContext(ctx)
+		e.continueCleanup(t, callerMD, &cleanup{trace: trace, done: make(chan struct{})})
 	} else {
 		e.session.updateKey(t.Key, func(k *sharedKey) { k.deleted(t.Rev) })
 	}

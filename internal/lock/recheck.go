@@ -1,7 +1,6 @@
 package lock
 
 import (
-	"context"
 	"time"
 )
 
@@ -36,7 +35,7 @@ func (r *recheck) found(t Ticket) {
 		r.participant.session.updateKey(t.Key, func(k *sharedKey) { v = k.seenAfterFailure(t.Rev) })
 	}
 	if v == mustDelete {
-		r.participant.continueCleanup(context.Background(), t, c)
+		r.participant.continueCleanup(t, nil, c)
 	} else {
 		c.end(true)
 	}
