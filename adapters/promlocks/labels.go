@@ -3,6 +3,7 @@ package promlocks
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -24,10 +25,13 @@ func firstNames() func(name string) string {
 	return func(name string) string {
 		mu.Lock()
 		defer mu.Unlock()
-		if !kept[name] && (len(kept) == maxNames || len(name) > maxNameBytes) {
+		if kept[name] {
+			return name
+		}
+		if len(kept) == maxNames || len(name) > maxNameBytes {
 			return otherNames
 		}
-		kept[name] = true
+		kept[strings.Clone(name)] = true
 		return name
 	}
 }

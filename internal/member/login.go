@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"sync"
 	"weak"
 
@@ -53,11 +54,14 @@ func (all *logins) intercept(
 		return invoke(ctx, method, req, resp, cc, opts...)
 	}
 
+	// The login may outlive this call.
+	user = &pb.AuthenticateRequest{Name: strings.Clone(user.Name), Password: strings.Clone(user.Password)}
 	opts = slices.DeleteFunc(slices.Clone(opts), writesToCaller)
+
 	shared, err := all.of(cc, user).Share(ctx, retry.Login{
 		Send: func(ctx context.Context) (*pb.AuthenticateResponse, error) {
 			resp := new(pb.AuthenticateResponse)
-			return resp, invoke(ctx, method, req, resp, cc, opts...)
+			return resp, invoke(ctx, method, user, resp, cc, opts...)
 		},
 		// A ping that is overdue also has the members compared, so the login leaves one that freezes meanwhile.
 		Ping: func(ctx context.Context) error {
@@ -71,7 +75,9 @@ func (all *logins) intercept(
 		return err
 	}
 
-	result.Header = shared.Header
+	if h := shared.Header; h != nil { // each caller may change its own
+		result.Header = &pb.ResponseHeader{ClusterId: h.ClusterId, MemberId: h.MemberId, Revision: h.Revision, RaftTerm: h.RaftTerm}
+	}
 	result.Token = shared.Token
 	return nil
 }

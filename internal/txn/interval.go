@@ -3,6 +3,7 @@ package txn
 import (
 	"cmp"
 	"fmt"
+	"strings"
 
 	v3 "go.etcd.io/etcd/client/v3"
 )
@@ -22,7 +23,7 @@ func NewInterval(method, begin, end string) Interval {
 	if begin == "\x00" { // there is no key between "" and "\x00"
 		begin = ""
 	}
-	return Interval{begin, end}
+	return Interval{strings.Clone(begin), strings.Clone(end)}
 }
 
 // from returns the interval of all keys from begin on.

@@ -132,11 +132,11 @@ func (a *Attempt) finish(err error) error {
 	case errRetry:
 		a.report.Err = ErrBlocked
 	}
+	if last {
+		err = a.tooManyConflicts() // before the hook, which may change the keys
+	}
 	if a.options.OnAttempt != nil {
 		a.options.OnAttempt(a.report)
-	}
-	if last {
-		return a.tooManyConflicts()
 	}
 	return err
 }

@@ -1,6 +1,10 @@
 package txn
 
-import "go.etcd.io/etcd/api/v3/mvccpb"
+import (
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+)
 
 // A view is the store as the ranges of an attempt show it: what was read, with the writes laid over it.
 //
@@ -86,6 +90,7 @@ func (a *Attempt) pin(keys []string) {
 			continue
 		}
 
+		key = strings.Clone(key)
 		kv := a.reads.keys[key]
 		if kv == nil {
 			a.view.absent.set(key, struct{}{})
