@@ -123,7 +123,6 @@ func TestConnection_ColonInUser(t *testing.T) {
 		t.Run(login.user, func(t *testing.T) {
 			require.Equal(t, login.want, run(ctx, &output{}, []string{"-user", login.user, "-password", login.password, "a"}))
 			t.Setenv("ETCDCTL_PASSWORD", login.password)
-			require.Equal(t, login.want, run(ctx, &output{}, []string{"-user", login.user, "a"}))
 			t.Setenv("ETCDCTL_USER", login.user)
 			require.Equal(t, login.want, run(ctx, &output{}, []string{"a"}))
 		})

@@ -104,6 +104,18 @@ func TestOptions_FormatFromEnvironment(t *testing.T) {
 	}
 }
 
+// Sending the whole flag as a name would put its password into etcd's log.
+func TestOptions_PasswordInTheFlagReplacesTheVariable(t *testing.T) {
+	t.Setenv("ETCDCTL_PASSWORD", "another user's")
+	for _, password := range []string{"secret", ""} {
+		o, err := parse([]string{"-user", "root:" + password, "a"})
+		require.NoError(t, err)
+		require.Equal(t, "root", o.client.Auth.Username)
+		require.Equal(t, password, o.client.Auth.Password)
+		require.Nil(t, o.otherAuth)
+	}
+}
+
 func TestOptions_IgnoredVariables(t *testing.T) {
 	cluster(t)
 	usual := mustRun(t, "-json", "a")
