@@ -127,6 +127,8 @@ func playTransfers(t *testing.T, p *process) {
 func playGuard(t *testing.T, p *process) {
 	cmps := []clientv3.Cmp{clientv3.Compare(clientv3.Version("missing"), ">", 0)}
 	guard := concurrency.WithGuard(cmps...)
+	p.put(t, "present", "")
+	copy(cmps[0].KeyBytes(), "present")
 	cmps[0] = clientv3.Compare(clientv3.Version("missing"), "=", 0)
 
 	_, err := concurrency.NewSTM(p.client, func(concurrency.STM) error { return nil }, guard)
