@@ -136,6 +136,9 @@ func Write[R any](ctx context.Context, c *Client, send func(context.Context) (R,
 // refusal does not prove that nothing was applied.
 func Commit(ctx context.Context, c *Client, send func(context.Context) (*v3.TxnResponse, error)) (*v3.TxnResponse, error) {
 	return write(ctx, c, commitLeaderSearch, func(ctx context.Context) (*v3.TxnResponse, error) {
+		if c.Closed() { // etcd's client would try a hundred times, and log each
+			return nil, context.Canceled
+		}
 		return send(rawclient.WithoutResend(ctx))
 	})
 }

@@ -95,3 +95,24 @@ func TestSTM_CommitWithoutAQuorum(t *testing.T) {
 		})
 	}
 }
+
+func TestSTM_CommitWithoutAQuorumEndsWithItsClient(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		c, lost, refusals := leaderless(b, false)
+		lost.Store(true)
+		call := etcdtest.Go(func() error {
+			_, err := concurrency.NewSTM(c, write([]string{"x"}), concurrency.WithAbortContext(t.Context()))
+			return err
+		})
+		b.Sleep(8 * time.Second)
+
+		c.Close()
+		sent := refusals.Load()
+		b.Sleep(time.Second)
+		require.False(t, call.Running())
+		require.ErrorIs(t, call.Err(), context.Canceled)
+		require.Equal(t, sent, refusals.Load())
+	})
+}
