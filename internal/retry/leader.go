@@ -136,7 +136,8 @@ func Write[R any](ctx context.Context, c *Client, send func(context.Context) (R,
 // refusal does not prove that nothing was applied.
 func Commit(ctx context.Context, c *Client, send func(context.Context) (*v3.TxnResponse, error)) (*v3.TxnResponse, error) {
 	return write(ctx, c, commitLeaderSearch, func(ctx context.Context) (*v3.TxnResponse, error) {
-		if c.Closed() { // etcd's client would try a hundred times, and log each
+		// If the client or only its connection is closed, etcd's client would try a hundred times, and log each.
+		if c.Closed() || c.KnownClosed() {
 			return nil, context.Canceled
 		}
 		return send(rawclient.WithoutResend(ctx))

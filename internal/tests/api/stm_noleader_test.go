@@ -98,6 +98,12 @@ func TestSTM_CommitWithoutAQuorum(t *testing.T) {
 
 func TestSTM_CommitWithoutAQuorumEndsWithItsClient(t *testing.T) {
 	t.Parallel()
+	commitEndsWith(t, (*clientv3.Client).Close)
+	commitEndsWith(t, func(c *clientv3.Client) error { return c.ActiveConnection().Close() })
+}
+
+// commitEndsWith checks that a commit which waits for a leader is not sent again after end.
+func commitEndsWith(t *testing.T, end func(*clientv3.Client) error) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t := b.T()
 		c, lost, refusals := leaderless(b, false)
@@ -108,7 +114,7 @@ func TestSTM_CommitWithoutAQuorumEndsWithItsClient(t *testing.T) {
 		})
 		b.Sleep(8 * time.Second)
 
-		c.Close()
+		require.NoError(t, end(c))
 		sent := refusals.Load()
 		b.Sleep(time.Second)
 		require.False(t, call.Running())
