@@ -13,14 +13,14 @@ func (p *Plan) drawSetup(o Options) {
 	}
 
 	// With a wrapped KV, a Mutex sends neither batches nor short joins.
-	needsOwnKV := p.World == "batches" || p.World == "streaks"
+	needsOwnKV := p.World == "batches" || p.World == "streaks" || p.World == "together"
 	p.WrappedKV = rnd.IntN(6) == 0 && !needsOwnKV
 
 	// A wrapped Watcher hides a restore from the library; see maintainers/limits.md.
 	p.WrappedWatcher = rnd.IntN(6) == 0 && !p.Restores
 
-	// Pauses would keep events from coinciding, which is the point of a plan with steps.
-	mayPause := !o.Plain && p.Step == 0
+	// Pauses would keep events from coinciding, which is the point of a plan with steps, and of "together".
+	mayPause := !o.Plain && p.Step == 0 && p.World != "together"
 	p.Pauses = rnd.IntN(3) == 0 && mayPause
 }
 

@@ -177,15 +177,20 @@ func (r *Run) revokeLease(_ context.Context, rnd *rand.Rand) string {
 	if k.Lease == 0 {
 		return ""
 	}
-	r.rec.Add(history.Record{Loss: &history.Loss{Lease: k.Lease, At: r.Now()}})
-	r.noteRevoked(k.Lease, false)
+	return r.revoke(k.Lease)
+}
+
+// revoke revokes a lease, and describes it.
+func (r *Run) revoke(lease int64) string {
+	r.rec.Add(history.Record{Loss: &history.Loss{Lease: lease, At: r.Now()}})
+	r.noteRevoked(lease, false)
 	ctx, cancel := operatorContext()
 	defer cancel()
-	if _, err := r.Operator.Revoke(ctx, clientv3.LeaseID(k.Lease)); err != nil {
-		return fmt.Sprintf("%x: %v", k.Lease, err)
+	if _, err := r.Operator.Revoke(ctx, clientv3.LeaseID(lease)); err != nil {
+		return fmt.Sprintf("%x: %v", lease, err)
 	}
-	r.noteRevoked(k.Lease, true)
-	return strconv.FormatInt(k.Lease, 16)
+	r.noteRevoked(lease, true)
+	return strconv.FormatInt(lease, 16)
 }
 
 // revocation contains the times at which the operator asked for the revocation of a lease, and got the answer; 0: never.

@@ -43,6 +43,12 @@ func (r *Run) Audited() int64 { return r.audit.seen() }
 
 // Audit records changes, which have to come in order and without a gap. An error says that there is one.
 func (r *Run) Audit(events []*mvccpb.Event, err error) {
+	for _, ev := range events {
+		if ev.Type == mvccpb.Event_PUT {
+			r.checkLease(r.Plan.localKV(ev.Kv))
+		}
+	}
+
 	a := r.audit
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -52,6 +58,22 @@ func (r *Run) Audit(events []*mvccpb.Event, err error) {
 		a.change(ev)
 		a.standings.change(ev)
 		a.rev = ev.Kv.ModRevision
+	}
+}
+
+// checkLease checks that a participant's key was put with the lease that its name has. Otherwise it would outlive its
+// session, or vanish with another.
+func (r *Run) checkLease(kv *mvccpb.KeyValue) {
+	key := string(kv.Key)
+	queued := strings.HasPrefix(key, queues) && !strings.HasPrefix(key, barriers)
+	meeting := strings.HasPrefix(key, meetings) && !strings.HasSuffix(key, "/ready")
+	if !queued && !meeting {
+		return
+	}
+
+	r.Judged("lease")
+	if kv.Lease == 0 || !strings.Contains(key+"/", fmt.Sprintf("/%x/", kv.Lease)) {
+		r.Violate("lease", "%s was put with the lease %x at revision %d", key, kv.Lease, kv.ModRevision)
 	}
 }
 

@@ -22,6 +22,7 @@
 //	deadline    one relies on its lease for longer than the answered renewals and its margin allow
 //	margin      a session or a hold ended later than the safety margin before the end of its lease
 //	health      Session.Health disagrees with the time that is left
+//	lease       the key of a lock, a candidate or a double barrier was put without the lease of its session
 //	revoked     a lease outlived Close or RunLeader
 //	succession  a key was deleted with which another client of its lease held, or a successor did not continue with it
 //

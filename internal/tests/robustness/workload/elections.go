@@ -81,17 +81,27 @@ func (w *worker) candidates(ctx context.Context) {
 	})
 }
 
-// campaign leads for a while, proclaims and resigns.
+// campaign leads for a while, proclaims and resigns. It may do so for several terms with one handle.
 func (w *worker) campaign(ctx context.Context) {
-	name := w.anyElection()
-	e := w.session.NewElection(name)
-	if !w.elect(ctx, name, e) {
-		return
+	s, name := w.session, w.anyElection()
+	e := s.NewElection(name)
+	for {
+		if !w.elect(ctx, name, e) {
+			return
+		}
+		if w.rnd.IntN(5) == 0 { // again while it leads, with a new value
+			w.elect(ctx, name, e)
+		}
+		if w.leavesItToClose() {
+			w.closeSession()
+			return
+		}
+
+		w.resign(ctx, name, e)
+		if w.session != s || closed(w.resting) || !w.oneIn(3) {
+			return
+		}
 	}
-	if w.rnd.IntN(5) == 0 { // the same handle again, with a new value
-		w.elect(ctx, name, e)
-	}
-	w.resign(ctx, name, e)
 }
 
 func (w *worker) resign(ctx context.Context, name string, e library.Election) {

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"example.com/etcd/concurrency"
-	"example.com/etcd/concurrency/internal/tests/library"
 	"example.com/etcd/concurrency/internal/tests/robustness/history"
 )
 
@@ -27,16 +26,10 @@ func (w *worker) local(ctx context.Context) {
 // mutexBurst starts many calls of Mutex and LocalMutex at the same instant, so that they share requests. Some have
 // the same name, and some a nested one.
 func (w *worker) mutexBurst(ctx context.Context) {
-	sessions := []*session{w.session}
-	if w.rnd.IntN(2) == 0 { // then one request may concern several sessions in one queue
-		if other := w.open(ctx, library.SessionOptions{TTL: pick(w.rnd, w.Plan.TTLs)}); other != nil {
-			defer w.close(other)
-			sessions = append(sessions, other)
-		}
-	}
+	sessions, closeOther := w.oneOrTwoSessions(ctx)
+	defer closeOther()
+	defer w.beginBurst()()
 
-	w.bursting.Add(1)
-	defer time.AfterFunc(4*w.Plan.LongestTTL(), func() { w.bursting.Add(-1) }) // for calls that have shared with the last
 	w.concurrently(1+w.rnd.IntN(w.Plan.Burst), func(caller *worker) {
 		s, name := pick(caller.rnd, sessions), caller.drawLock(0.9)
 		caller.session = s

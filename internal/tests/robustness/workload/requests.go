@@ -1,11 +1,13 @@
 package workload
 
 import (
+	"errors"
 	"path"
 	"slices"
 	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"example.com/etcd/concurrency/internal/tests/robustness/history"
 )
@@ -16,6 +18,11 @@ type Requests struct {
 	Batched    int // joins and releases in them
 	MutexJoins int // of those, the joins of a Mutex or a LocalMutex
 	ShortJoins int // alone or in a batch
+
+	// These batches have met trouble.
+	Refused   int // a guard was false, as after an eviction
+	LostLease int // one of their leases was gone; not among Batches
+	Failed    int // with another error, such as a lost response; not among Batches
 }
 
 func (r *Requests) add(o Requests) {
@@ -23,13 +30,28 @@ func (r *Requests) add(o Requests) {
 	r.Batched += o.Batched
 	r.MutexJoins += o.MutexJoins
 	r.ShortJoins += o.ShortJoins
+	r.Refused += o.Refused
+	r.LostLease += o.LostLease
+	r.Failed += o.Failed
+}
+
+// countTrouble counts a request that was refused, or has failed with err.
+func (r *Requests) countTrouble(txn *pb.TxnRequest, err error) {
+	switch {
+	case batched(txn) == 0:
+	case err == nil:
+		r.Refused++
+	case errors.Is(rpctypes.Error(err), rpctypes.ErrLeaseNotFound):
+		r.LostLease++
+	default:
+		r.Failed++
+	}
 }
 
 func (r *Requests) count(txn *pb.TxnRequest) {
-	keys := slices.DeleteFunc(written(txn), func(key string) bool { return !strings.HasPrefix(key, queues) })
-	if len(keys) > 1 && !ofMultiMutex(keys) {
+	if n := batched(txn); n > 0 {
 		r.Batches++
-		r.Batched += len(keys)
+		r.Batched += n
 		for _, op := range txn.Success {
 			if put := op.GetRequestPut(); put != nil && history.LifeOf(string(put.Key)).Number == "" {
 				r.MutexJoins++
@@ -45,6 +67,15 @@ func (r *Requests) count(txn *pb.TxnRequest) {
 			r.ShortJoins++
 		}
 	}
+}
+
+// batched returns how many joins and releases share a request, or 0 if it is that of one call.
+func batched(txn *pb.TxnRequest) int {
+	keys := slices.DeleteFunc(written(txn), func(key string) bool { return !strings.HasPrefix(key, queues) })
+	if len(keys) < 2 || ofMultiMutex(keys) {
+		return 0
+	}
+	return len(keys)
 }
 
 // ofMultiMutex reports whether the keys look like those of one MultiMutex: they have the same number, and belong to

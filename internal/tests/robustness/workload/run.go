@@ -28,6 +28,7 @@ const (
 
 	locks    = queues + "lock-" // that all nodes use
 	free     = queues + "free-" // locks that only one node uses
+	waves    = queues + "wave-" // locks that are taken several at a time
 	barriers = queues + "barrier-"
 )
 

@@ -61,11 +61,15 @@ func permits(name string) int { return 2 + int(name[len(name)-1]-'0') }
 // permit holds a permit of a Semaphore.
 func (w *worker) permit(ctx context.Context) {
 	name := w.anyLock()
+	w.takeTurns(ctx, name, w.permitTurn(name))
+}
+
+func (w *worker) permitTurn(name string) turn {
 	s := concurrency.NewSemaphore(bare(w.session), name, permits(name))
-	w.takeTurns(ctx, name, turn{
+	return turn{
 		handle: s, lock: "Acquire", try: "TryAcquire", unlock: "Release",
 		acquire: s.Acquire, ifFree: s.TryAcquire, release: s.Release, kind: "p", most: permits(name),
-	})
+	}
 }
 
 // multi is a MultiMutex with one of its keys.

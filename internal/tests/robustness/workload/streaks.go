@@ -15,6 +15,8 @@ type habit struct {
 	hold  time.Duration
 	limit time.Duration // of the context of a call; 0: none
 	once  bool          // a handle waits for one turn, and does not ask again
+
+	leisurely bool // the pace does not matter, so [worker.oneIn] draws as without a habit
 }
 
 // streaks takes free locks, so that short joins are sent: by a Locks on even nodes, and by a session on odd ones.

@@ -137,12 +137,16 @@ func (w *worker) transactAs(ctx context.Context, c call, level int, f func(a *at
 		failure = errWork
 	}
 	allowed, made := w.drawAttempts(c), 0
+	pondering := w.drawPondering()
 	var resp *clientv3.TxnResponse
 	err := w.call(ctx, c, func(ctx context.Context) (err error) {
 		resp, err = w.lib.Transact(w.client, func(s library.STM) error {
 			abandon()
 			made++
 			last = w.newAttempt(s)
+			if made == 1 { // later attempts are quick, or they might conflict for ever
+				last.ponder = func() { Pause(ctx, pondering) }
+			}
 			f(last)
 			if w.Plan.knowsKeys() && len(last.reads) > 0 {
 				last.snapshot = w.audit.seen()
@@ -171,6 +175,14 @@ func (w *worker) transactAs(ctx context.Context, c call, level int, f func(a *at
 		w.deny(last.writes, err)
 		abandon()
 	}
+}
+
+// drawPondering returns how long the function of a transaction works after each Get, so that others write in between.
+func (w *worker) drawPondering() time.Duration {
+	if w.rnd.IntN(2) == 0 {
+		return 0
+	}
+	return min(w.think(), 250*time.Millisecond)
 }
 
 // drawAttempts returns the argument of WithMaxAttempts, or 0. A transaction that waits may run any number of times.
@@ -296,6 +308,7 @@ type attempt struct {
 	revs          map[string]int64
 	snapshot      int64 // see history.Txn
 	steps         *atomic.Int64
+	ponder        func() // called after each Get
 	violate       func(property, format string, args ...any)
 }
 
@@ -303,7 +316,7 @@ func (w *worker) newAttempt(s library.STM) *attempt {
 	w.Judged("attempt")
 	return &attempt{
 		STM: s, reads: map[string]string{}, writes: map[string]string{}, revs: map[string]int64{},
-		steps: &w.steps, violate: w.violate,
+		steps: &w.steps, ponder: func() {}, violate: w.violate,
 	}
 }
 
@@ -323,6 +336,7 @@ func (a *attempt) Get(key string) string {
 	a.steps.Add(1)
 	value := a.STM.Get(key)
 	a.noteRead(key, value)
+	a.ponder()
 	return value
 }
 

@@ -218,7 +218,7 @@ func (w *worker) releaseLimit() time.Duration {
 
 // oneIn draws whether to do something that is not part of the work itself. A worker with a habit rarely does.
 func (w *worker) oneIn(n int) bool {
-	if w.habit != nil {
+	if w.habit != nil && !w.habit.leisurely {
 		n *= 32
 	}
 	return w.rnd.IntN(n) == 0
