@@ -19,8 +19,9 @@ import (
 // The tests in this file tell a login that waits in a queue from one that is lost.
 
 const (
-	// queueTime is how long a login waits behind those of a large fleet.
-	queueTime = 50 * time.Second
+	// queueTime is how long a login waits behind those of a large fleet. It is no multiple of the time between
+	// renewals. One that is due in the very instant in which its stream opens may take that for silent, and open more.
+	queueTime = 50*time.Second + 123*time.Millisecond
 	// tokenLife is enough for an unused token to expire.
 	tokenLife = 6 * time.Minute
 )
