@@ -45,18 +45,19 @@ func TestWrappers_AllOperations(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			space := prefix(t) + "/"
-			a, b := newProcess(t, wrap(t, space)), newProcess(t, wrap(t, space))
-			for part, use := range map[string]func(ctx context.Context, t *testing.T, name string, a, b wrappedProgram){
-				"handles": useHandles, "Locks": useLocks, "losses": useLosses, "elections": useElections,
-				"barriers": useBarriers, "transactions": useTransactions,
-			} {
-				t.Run(part, func(t *testing.T) {
-					ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-					defer cancel()
+			inVirtualTime(t, func(t *testing.T) {
+				space := prefix(t) + "/"
+				a, b := newProcess(t, wrap(t, space)), newProcess(t, wrap(t, space))
+				for part, use := range map[string]func(ctx context.Context, t *testing.T, name string, a, b wrappedProgram){
+					"handles": useHandles, "Locks": useLocks, "losses": useLosses, "elections": useElections,
+					"barriers": useBarriers, "transactions": useTransactions,
+				} {
+					t.Log(part) // their order decides what a wrapper has cached
+					ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 					use(ctx, t, prefix(t), a, b)
-				})
-			}
+					cancel()
+				}
+			})
 		})
 	}
 }
@@ -91,7 +92,7 @@ func TestWrappers_HealthyLocksLeaveNoErrorSpans(t *testing.T) {
 func tracedClient(t *testing.T) (*clientv3.Client, *tracetest.SpanRecorder) {
 	spans := tracetest.NewSpanRecorder()
 	handler := otelgrpc.NewClientHandler(otelgrpc.WithTracerProvider(trace.NewTracerProvider(trace.WithSpanProcessor(spans))))
-	cfg := etcdtest.ClientConfig(server(t).Endpoints()...)
+	cfg := connectionConfig(t)
 	cfg.DialOptions = append(cfg.DialOptions, grpc.WithStatsHandler(handler))
 	c, err := clientv3.New(cfg)
 	require.NoError(t, err)
@@ -163,10 +164,7 @@ func useLocks(ctx context.Context, t *testing.T, name string, a, b wrappedProgra
 	for _, opt := range []concurrency.LockOption{concurrency.MaxWait(time.Minute), concurrency.Shared(), concurrency.Permits(2)} {
 		held, err := a.locks.Acquire(ctx, name, opt)
 		require.NoError(t, err)
-		// The result is ErrUnavailable if the machine stalls for the second that etcd gets to respond.
-		for err = concurrency.ErrUnavailable; errors.Is(err, concurrency.ErrUnavailable) && ctx.Err() == nil; {
-			err = b.locks.Do(ctx, name, nothing, concurrency.MaxWait(0))
-		}
+		err = b.locks.Do(ctx, name, nothing, concurrency.MaxWait(0))
 		require.NoError(t, held.Release(ctx)) // first, because Close would wait for it after a failure
 		require.ErrorIs(t, err, concurrency.ErrLocked)
 		require.NoError(t, b.locks.Do(ctx, name, nothing, opt))

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -14,6 +15,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/test/bufconn"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
@@ -42,6 +46,23 @@ func client(tb testing.TB) *clientv3.Client {
 		return c
 	}
 	return server(tb).Client(tb)
+}
+
+// connectionConfig returns the configuration of a [client] that has a gRPC connection even in virtual time.
+func connectionConfig(tb testing.TB) clientv3.Config {
+	tb.Helper()
+	b, ok := bubbles.Load(tb)
+	if !ok {
+		return etcdtest.ClientConfig(server(tb).Endpoints()...)
+	}
+
+	listener, rpc := bufconn.Listen(1<<16), v3rpc.Server(b.(*virtual.Bubble).Server().Etcd(), nil, nil)
+	go rpc.Serve(listener)
+	tb.Cleanup(rpc.Stop)
+	cfg := etcdtest.ClientConfig("etcd.test:2379")
+	cfg.DialOptions = append(cfg.DialOptions,
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return listener.DialContext(ctx) }))
+	return cfg
 }
 
 // proxied returns a client whose only endpoint is a proxy in front of the server.
