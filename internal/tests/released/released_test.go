@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -103,9 +104,15 @@ func (r *release) packages() []string {
 	return all
 }
 
+// commands has an element for each command that is running. Most of them compile, and all tests run at once.
+var commands = make(chan struct{}, runtime.GOMAXPROCS(0))
+
 // command runs a command in the folder and returns its output.
 func command(t *testing.T, dir, name string, args ...string) string {
 	t.Helper()
+	commands <- struct{}{}
+	defer func() { <-commands }()
+
 	var out, problems bytes.Buffer
 	cmd := exec.CommandContext(t.Context(), name, args...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, &out, &problems
