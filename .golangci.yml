@@ -42,7 +42,7 @@ linters:
     forbidigo:
       forbid:
         - pattern: \.Skip(f|Now)?$
-          msg: a test that needs more than Go gets the build tag "check"
+          msg: only testsize.Large skips; a test that needs more than Go gets the build tag "check"
     godox:
       keywords: [TODO, FIXME, XXX]
     staticcheck:

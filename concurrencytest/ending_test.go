@@ -10,6 +10,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 // startEverything starts calls of every kind, and closes nothing. Of two clients that do so, one holds and one waits.
@@ -59,6 +60,7 @@ func startEverything(ctx context.Context, client *clientv3.Client) {
 
 // If a goroutine is left at the end, the test binary panics.
 func TestRun_MayEndAtAnyMoment(t *testing.T) {
+	testsize.Large(t)
 	type (
 		server  = *concurrencytest.Server
 		network = *concurrencytest.Network

@@ -13,11 +13,13 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 // The tests in this file have more watches in the past, or more events for them, than etcd serves in one pass.
 
 func TestRun_ThousandsOfHeldLocks(t *testing.T) {
+	testsize.Large(t)
 	for _, compact := range []bool{false, true} {
 		concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 			client, _ := etcd.Client()

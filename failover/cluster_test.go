@@ -18,6 +18,7 @@ import (
 	"example.com/etcd/concurrency/failover"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	faults "example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 // The tests in this file run in real time, for what one server in virtual time can't show.
@@ -51,6 +52,7 @@ func requireOtherMember(t *testing.T, client *clientv3.Client, id uint64) {
 }
 
 func TestCluster_CutOffMember(t *testing.T) {
+	testsize.Large(t)
 	cluster := etcdtest.New(t, etcdtest.Members(3), etcdtest.PeerProxies())
 	for _, role := range []string{"Follower", "Leader"} {
 		t.Run(role, func(t *testing.T) {

@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 // A member serves capacity reads a second, and all clients together send 70% of that.
@@ -38,6 +40,7 @@ func readSteadily(t *testing.T, clients []*clientv3.Client, seconds int, timeout
 }
 
 func TestRecovery_MovesEndAfterABurst(t *testing.T) {
+	testsize.Large(t)
 	for name, test := range map[string]struct{ clients, waiters int }{
 		"OneClient":   {1, 0},
 		"ManyClients": {8, 5},
@@ -74,6 +77,7 @@ func TestRecovery_MovesEndAfterABurst(t *testing.T) {
 
 // The clients have to redial, and each keeps a token alive for a watch of the program.
 func TestRecovery_ClientsWithWatchesComeToRest(t *testing.T) {
+	testsize.Large(t)
 	for name, disturb := range map[string]func(c *cluster, client *clientv3.Client, during func()){
 		"Outage": func(c *cluster, _ *clientv3.Client, during func()) { c.restartAll(during) },
 		"FrozenMember": func(c *cluster, client *clientv3.Client, during func()) {

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 // The members of the fixture share one store, and so their tokens. These tests count how often each sees one.
@@ -27,6 +28,7 @@ func withToken(t *testing.T, c *cluster) func(*clientv3.Config) {
 }
 
 func TestToken_IsShownToAllMembers(t *testing.T) {
+	testsize.Large(t)
 	for kind, credentials := range map[string]func(*testing.T, *cluster) func(*clientv3.Config){
 		"Password": withPassword, "Token": withToken,
 	} {

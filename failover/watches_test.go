@@ -10,6 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 // watchMoveTime is how long it may take until a watch leaves a member that has become bad.
@@ -80,6 +81,7 @@ func TestWatch_OutlastsPausesOnACompactedCluster(t *testing.T) {
 }
 
 func TestWatch_LeavesAMemberThatStaysBad(t *testing.T) {
+	testsize.Large(t)
 	for name, f := range map[string]fault{"Frozen": frozen, "Slow": slow(time.Second), "CutOff": only(frozen, "probe", "Range", "Watch response")} {
 		for when, later := range map[string]bool{"AtOnce": false, "AfterItWasLeft": true} {
 			t.Run(name+when, func(t *testing.T) {

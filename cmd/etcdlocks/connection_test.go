@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 func TestConnection_NoResponse(t *testing.T) {
@@ -34,6 +35,7 @@ func TestConnection_NoResponse(t *testing.T) {
 }
 
 func TestConnection_TLS(t *testing.T) {
+	testsize.Large(t)
 	config := embed.NewConfig()
 	config.Dir, config.LogLevel, config.ClientAutoTLS = t.TempDir(), "fatal", true
 	config.ListenClientUrls = []url.URL{{Scheme: "https", Host: "127.0.0.1:0"}}
@@ -138,6 +140,7 @@ func TestConnection_Refused(t *testing.T) {
 }
 
 func TestConnection_MissingClientCertificate(t *testing.T) {
+	testsize.Large(t)
 	server := httptest.NewUnstartedServer(nil) // the client never gets past the handshake
 	server.EnableHTTP2 = true
 	server.TLS = &tls.Config{ClientAuth: tls.RequireAnyClientCert}

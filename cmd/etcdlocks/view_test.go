@@ -13,6 +13,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 func TestView_Table(t *testing.T) {
@@ -232,6 +233,7 @@ func TestTimeLeft(t *testing.T) {
 }
 
 func TestFollow_OutageInJSON(t *testing.T) {
+	testsize.Large(t)
 	c := etcdtest.New(t)
 	_, err := c.Client(t).Put(t.Context(), "report/notes", "")
 	require.NoError(t, err)

@@ -16,6 +16,7 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 // binary says whether the tests run against an etcd binary.
@@ -71,6 +72,7 @@ func TestRestartKeepsTheData(t *testing.T) {
 
 // A member that starts without a majority can't be ready, and isn't waited for.
 func TestRestartWithoutMajority(t *testing.T) {
+	testsize.Large(t)
 	c := etcdtest.New(t, etcdtest.Members(3))
 	for i := range 3 {
 		c.Stop(i)

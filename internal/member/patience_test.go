@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/balancer"
 	"google.golang.org/grpc/status"
 
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/retry"
 )
 
@@ -100,6 +101,7 @@ func readFor(t *testing.T, fleet []*selector, d time.Duration) int64 {
 }
 
 func TestPatience_FleetRecoversFromAnOverload(t *testing.T) {
+	testsize.Large(t)
 	for range 2 { // even without patience, a fleet sometimes recovers by luck
 		synctest.Test(t, func(t *testing.T) {
 			paused := new(queueConn)

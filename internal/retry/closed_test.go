@@ -9,10 +9,12 @@ import (
 	v3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 // The client's interceptor retries on a closed connection for 2.5 s, whichever API sends the request.
 func TestLikeClient_SendsOnceOnAClosedClient(t *testing.T) {
+	testsize.Large(t)
 	t.Parallel()
 	client := etcdtest.New(t).Client(t)
 	c := NewClient(client)

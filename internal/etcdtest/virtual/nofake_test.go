@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -126,6 +127,7 @@ var parts = []struct {
 // Property: what the clients of a bubble say of a real server is what a client with a
 // connection says.
 func TestNoFake(t *testing.T) {
+	testsize.Large(t)
 	cluster := etcdtest.New(t)
 	want := play(t, cluster.Client(t))
 	client, end := virtual.Outside(cluster.Server(t))

@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -95,6 +96,7 @@ func panicWithMutex() {
 }
 
 func TestRun_BusyIsNotStuck(t *testing.T) {
+	testsize.Large(t)
 	const still = 4 * time.Second
 	realTicks := time.Tick(100 * time.Millisecond)
 	for name, step := range map[string]func(*virtual.Bubble, *clientv3.Client){
@@ -122,6 +124,7 @@ func TestRun_BusyIsNotStuck(t *testing.T) {
 // A run that gets stuck prints what every goroutine of the bubble waits for, and fails. The
 // process that does so is another one.
 func TestRun_Stuck(t *testing.T) {
+	testsize.Large(t)
 	if name := os.Getenv("STUCK"); name != "" {
 		virtual.Run(t, stuck[name].limits, stuck[name].run)
 		return

@@ -18,9 +18,11 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 func TestChangedPassword_LoginsDoNotGrowWithLocksOrSessions(t *testing.T) {
+	testsize.Large(t)
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		cut, wrapped bool

@@ -10,6 +10,7 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -185,6 +186,7 @@ func TestDeferredClose_FindsALateJoinOfASessionThatHeldTheLock(t *testing.T) {
 }
 
 func TestDeferredClose_SendsNothingAfterATTL(t *testing.T) {
+	testsize.Large(t)
 	eachHandler(t, func(t *testing.T, h handler) {
 		require.NoError(t, h.take(h.ctx))
 		outage := h.faults.HoldAll(fault.Txn)
@@ -201,6 +203,7 @@ func TestDeferredClose_SendsNothingAfterATTL(t *testing.T) {
 
 // Reads of closed sessions share no requests, so many of them would keep a slow server overloaded.
 func TestDeferredClose_StopsLookingOnceTheJoinHasArrived(t *testing.T) {
+	testsize.Large(t)
 	eachHandler(t, func(t *testing.T, h handler) {
 		join := h.faults.HoldAnswer(fault.Txn, 1)
 		call := etcdtest.Go(func() error { return h.take(h.ctx) })
@@ -215,6 +218,7 @@ func TestDeferredClose_StopsLookingOnceTheJoinHasArrived(t *testing.T) {
 }
 
 func TestDeferredClose_LooksFourTimesForAJoinThatNeverArrives(t *testing.T) {
+	testsize.Large(t)
 	eachHandler(t, func(t *testing.T, h handler) {
 		h.faults.Hold(fault.Txn, 1)
 		time.AfterFunc(time.Second, h.cancel)

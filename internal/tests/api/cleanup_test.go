@@ -12,6 +12,7 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -287,6 +288,7 @@ func TestCleanup_OrphanStopsDeleting(t *testing.T) {
 
 // With a round trip of half the TTL, many calls are sent again before they are answered. That leads to a few reads.
 func TestCleanup_DoesNotFloodSlowServer(t *testing.T) {
+	testsize.Large(t)
 	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, n, f := interceptedRemote(b)

@@ -14,6 +14,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 func TestGuard_FormerOwnerCannotCommit(t *testing.T) {
@@ -69,6 +70,7 @@ func guardedPut(ctx context.Context, c *clientv3.Client, key, value string, guar
 // laptop's lid may do it. The process can't notice that in time. So the
 // write that it was about to make must fail.
 func TestGuard_PausedProcess(t *testing.T) {
+	testsize.Large(t)
 	t.Parallel()
 	for name, kind := range kinds {
 		t.Run(name, func(t *testing.T) {

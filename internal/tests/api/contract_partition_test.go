@@ -12,6 +12,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 // partitionedCluster is a cluster of three members, one of which can be cut off from the others.
@@ -97,6 +98,7 @@ func tookOver(call *etcdtest.Call) error {
 
 // The member to which the holder is connected answers, but nothing that takes a quorum.
 func TestPartition_CancelsCtx(t *testing.T) {
+	testsize.Large(t)
 	t.Parallel()
 	eachPartition(t, func(t *testing.T, i *partitionedCluster) {
 		l := i.lockTest(t)

@@ -14,6 +14,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -268,6 +269,7 @@ var otherCosts = []operationCost{
 
 // No operation exceeds its limits or makes etcd's client log a line. With -v the test prints the counts.
 func TestCosts(t *testing.T) {
+	testsize.Large(t)
 	t.Parallel()
 	for _, op := range slices.Concat(lockCosts, sessionCosts, electionCosts, transactionCosts, otherCosts) {
 		if op.kinds == nil {
@@ -314,6 +316,7 @@ func (op operationCost) check(t *testing.T, k lockKind) {
 
 // Ten times as many waiters cause about ten times the traffic.
 func TestCosts_LinearInWaiters(t *testing.T) {
+	testsize.Large(t)
 	t.Parallel()
 	// The waiters at the head of a queue are cheaper than the others, and weigh more in a short one.
 	const maxFactor = 13

@@ -15,6 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 	"example.com/etcd/concurrency/internal/tests/library"
 )
@@ -70,6 +71,7 @@ func warmSession(t *testing.T, lib library.Library, c *clientv3.Client, network 
 
 // The server has a slow disk: each request takes as long, however many there are.
 func TestSlowMutex_IsAboutAsQuickAsUpstream(t *testing.T) {
+	testsize.Large(t)
 	t.Parallel()
 	for _, latency := range []time.Duration{300 * time.Millisecond, 850 * time.Millisecond, 930 * time.Millisecond} {
 		measure := func(lib library.Library) *stream {

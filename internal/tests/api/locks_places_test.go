@@ -14,10 +14,12 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 // A server with 50 requests a second shares a lock with two workers, in virtual time.
 func TestPlaces_BusyProcessGetsItsShare(t *testing.T) {
+	testsize.Large(t)
 	t.Parallel()
 	wait := concurrency.MaxWait(time.Second)
 	withDeadline := func(ctx context.Context, p *process, _ int) {

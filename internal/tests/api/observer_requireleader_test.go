@@ -10,9 +10,11 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 func TestRequireLeader_ClosesObserveOnAMemberThatIsCutOff(t *testing.T) {
+	testsize.Large(t)
 	t.Parallel()
 	eachPartition(t, func(t *testing.T, i *partitionedCluster) {
 		name := prefix(t)

@@ -14,6 +14,7 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -114,6 +115,7 @@ func TestNewSession_PanicsIfTheClientIsNil(t *testing.T) {
 
 // What counts all leases has a server of its own.
 func TestNewSession_ThatFailsLeavesNoLease(t *testing.T) {
+	testsize.Large(t)
 	t.Parallel()
 	own := etcdtest.New(t)
 	c := own.Client(t)

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 	"example.com/etcd/concurrency/internal/tests/library"
 )
@@ -128,6 +129,7 @@ func (p *part) phase() string {
 // TestContract runs every row with upstream's package, which must behave as the row says, and with
 // this one, which must keep the promise in every variant. With -v it prints a table of the results.
 func TestContract(t *testing.T) {
+	testsize.Large(t)
 	results := &report{cells: map[cell]tally{}}
 	for _, phase := range []string{"virtual", "real"} {
 		t.Run(phase, func(t *testing.T) {

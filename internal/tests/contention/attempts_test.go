@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 	"example.com/etcd/concurrency/internal/tests/library"
 )
@@ -16,6 +17,7 @@ import (
 // These tests are about WithMaxAttempts, which upstream lacks.
 
 func TestAFewAttemptsSufficeWithinOneClient(t *testing.T) {
+	testsize.Large(t)
 	for _, r := range []row{
 		with(), with(own(3)), with(work(15 * ms)), with(keys(allocator)), with(level(concurrency.RepeatableReads)),
 	} {
@@ -37,6 +39,7 @@ func TestAFewAttemptsSufficeWithinOneClient(t *testing.T) {
 
 // Each transaction writes the total, and a key that it shares with some of the others.
 func TestAFewAttemptsSufficeInAnyOrderOfTheWrites(t *testing.T) {
+	testsize.Large(t)
 	for name, other := range map[string]func(number int) int{
 		"own key":                func(number int) int { return number },
 		"four tenants":           func(number int) int { return number % 4 },

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 	"example.com/etcd/concurrency/internal/tests/library"
 )
@@ -16,7 +18,13 @@ var (
 	seed = flag.Uint64("seed", 1, "chooses the combinations, and the seeds of the arrivals and the network")
 )
 
+func TestMain(m *testing.M) {
+	etcdtest.Economize()
+	m.Run()
+}
+
 func TestRows(t *testing.T) {
+	testsize.Large(t)
 	percent := debug.SetGCPercent(400)
 	t.Cleanup(func() { debug.SetGCPercent(percent) })
 

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 	"example.com/etcd/concurrency/internal/tests/library"
 )
@@ -20,6 +21,7 @@ import (
 // These are the situations that a row can't describe.
 
 func TestABusyProcessLetsOthersCommit(t *testing.T) {
+	testsize.Large(t)
 	for _, n := range []int{2, 4, 8} {
 		t.Run(fmt.Sprint(n, " goroutines"), func(t *testing.T) {
 			t.Parallel()
@@ -34,6 +36,7 @@ func TestABusyProcessLetsOthersCommit(t *testing.T) {
 }
 
 func TestQuickTransactionsLetASlowerOneCommit(t *testing.T) {
+	testsize.Large(t)
 	for _, slower := range []row{with(keys(allocator)), with(work(15 * ms))} {
 		virtual.Run(t, virtual.Options{Seed: *seed}, func(b *virtual.Bubble) {
 			quick := newService(b, with(goroutines(4)), library.Here, "quick")
@@ -46,6 +49,7 @@ func TestQuickTransactionsLetASlowerOneCommit(t *testing.T) {
 
 // Their attempts outlast a turn. But while one waits to have the key to itself, the quick ones wait too, and another wins.
 func TestSlowReadersGetThroughTogether(t *testing.T) {
+	testsize.Large(t)
 	repeatable := level(concurrency.RepeatableReads)
 	virtual.Run(t, virtual.Options{Seed: *seed}, func(b *virtual.Bubble) {
 		quick := newService(b, with(repeatable), library.Here, "service")
@@ -78,6 +82,7 @@ func TestSlowReadersGetThroughTogether(t *testing.T) {
 
 // Others with few attempts can't race, so they depend on the losers to leave the queue.
 func TestLosersOverAnotherKeyLetOthersCommit(t *testing.T) {
+	testsize.Large(t)
 	for _, l := range []concurrency.Isolation{concurrency.SerializableSnapshot, concurrency.RepeatableReads} {
 		m := mix{
 			kinds:  []row{with()},
@@ -104,6 +109,7 @@ func TestLosersOverAnotherKeyLetOthersCommit(t *testing.T) {
 
 // Another process writes the counter more often than the losers can run, and this one keeps their second key busy.
 func TestSlowLosersOverTwoBusyKeysLetOthersCommit(t *testing.T) {
+	testsize.Large(t)
 	t.Parallel()
 	m := mix{
 		kinds:  []row{with(), with(keys(price), goroutines(4))},
@@ -173,6 +179,7 @@ func atOnce(n int, f func(number int)) time.Duration {
 }
 
 func TestWaitersSoonLearnThatNothingIsLeft(t *testing.T) {
+	testsize.Large(t)
 	t.Parallel()
 	virtual.Run(t, virtual.Options{Seed: *seed}, func(b *virtual.Bubble) {
 		s := newService(b, with(own(1)), library.Here, "sale")

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 	"example.com/etcd/concurrency/internal/tests/library"
 )
@@ -19,7 +20,13 @@ var (
 // maxFailures limits the output, because one bug usually fails many programs.
 const maxFailures = 5
 
+func TestMain(m *testing.M) {
+	etcdtest.Economize()
+	m.Run()
+}
+
 func TestPrograms(t *testing.T) {
+	testsize.Large(t)
 	steps, failures, counts := 0, 0, map[string]int{}
 	for seed := *firstSeed; seed < *firstSeed+*programs && failures < maxFailures; seed++ {
 		p := generate(seed)

@@ -10,6 +10,9 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 var (
@@ -20,7 +23,13 @@ var (
 // perServer is the number of rows that share a server, because its start costs more than a row.
 const perServer = 200
 
+func TestMain(m *testing.M) {
+	etcdtest.Economize()
+	m.Run()
+}
+
 func TestEndings(t *testing.T) {
+	testsize.Large(t)
 	defer debug.SetGCPercent(debug.SetGCPercent(400)) // saves a fifth of the time
 	rows := chosenRows(t)
 	v := verdict{faults: map[string][]*process{}, needed: map[*limit]int{}}

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency/failover"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 	"example.com/etcd/concurrency/internal/rawclient"
 )
@@ -94,6 +95,7 @@ func (r recovery) keepsUpWith(upstream recovery) bool {
 }
 
 func TestRecovery(t *testing.T) {
+	testsize.Large(t)
 	sizes := []int{1000}
 	chosen := disruptions[:2]
 	if *all {

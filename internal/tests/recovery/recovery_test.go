@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/tests/library"
 )
 
@@ -58,6 +59,7 @@ func allRows() (rows []row) {
 }
 
 func TestRecovery(t *testing.T) {
+	testsize.Large(t)
 	rows := allRows()
 	if !*all {
 		rows = slices.DeleteFunc(rows, func(r row) bool { return !slices.Contains(selection, r.String()) })

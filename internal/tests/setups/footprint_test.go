@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/tests/library"
 )
 
@@ -29,6 +30,7 @@ type footprint struct {
 
 // Thousands of locks take too long for every setup. These are the two ways in which this package sends requests.
 func TestFootprint(t *testing.T) {
+	testsize.Large(t)
 	for _, v := range []variant{
 		{name: "New"},
 		{name: "wrapped", build: []step{wrapKV, wrapLease, wrapWatcher}},

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/tests/library"
 )
 
@@ -60,6 +61,7 @@ func (s setup) variants() []variant {
 }
 
 func TestSetups(t *testing.T) {
+	testsize.Large(t)
 	for _, s := range setups {
 		t.Run(s.name, func(t *testing.T) { serve(t, s.server, s.compare) })
 	}

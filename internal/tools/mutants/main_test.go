@@ -7,6 +7,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 const house = `package house
@@ -81,6 +83,7 @@ func TestRunRefusesToRunNothing(t *testing.T) {
 }
 
 func TestDetect(t *testing.T) {
+	testsize.Large(t)
 	t.Chdir("../../..")
 	m := mutant{
 		name: "no-slack", rule: "white space does not count", folder: "internal/tools/mutants", function: "replace",

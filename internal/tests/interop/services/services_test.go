@@ -26,6 +26,7 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/stackdump"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 // bound is how long a test waits for an answer. No healthy server needs that long.
@@ -180,6 +181,7 @@ func TestLockWaitsForUnlock(t *testing.T) {
 }
 
 func TestLockOnALeaseThatRunsOut(t *testing.T) {
+	testsize.Large(t)
 	overEach(t, func(a *arena) {
 		held := a.takes(a.lease(2))
 		call := a.waits(a.context(), a.lease(60), 2)
@@ -309,6 +311,7 @@ func TestElection(t *testing.T) {
 }
 
 func TestElectionOfALeaderWhoseLeaseEnds(t *testing.T) {
+	testsize.Large(t)
 	overEach(t, func(a *arena) {
 		revoked, expires := a.lease(60), a.lease(2)
 		first := a.wins(revoked, "revoked")

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/tests/library"
 	"example.com/etcd/concurrency/internal/tests/robustness/player"
 )
@@ -20,6 +21,7 @@ func TestWorld(t *testing.T) {
 		os.Exit(0) // the members of a cluster leave goroutines behind
 	}
 
+	testsize.Large(t)
 	r := Play(t, 1, Options{Library: library.Here, World: "any", Length: time.Minute, Plain: true}, "")
 	assert.NotEmpty(t, r.Operations)
 	assert.NotEmpty(t, r.Faults)
