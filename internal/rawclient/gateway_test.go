@@ -9,11 +9,16 @@ import (
 )
 
 func TestHTTPStatus(t *testing.T) {
-	gateway := httptest.NewUnstartedServer(http.NotFoundHandler())
-	gateway.Config.Protocols = new(http.Protocols)
-	gateway.Config.Protocols.SetUnencryptedHTTP2(true)
-	gateway.Start()
-	defer gateway.Close()
-	_, err := New(dialer(t, gateway.Listener.Addr().String())).KV().Get(t.Context(), "key")
-	require.Equal(t, http.StatusNotFound, HTTPStatus(err), err)
+	for _, status := range []int{http.StatusNotFound, http.StatusOK} {
+		gateway := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			http.Error(w, "a page for browsers", status)
+		}))
+		gateway.Config.Protocols = new(http.Protocols)
+		gateway.Config.Protocols.SetUnencryptedHTTP2(true)
+		gateway.Start()
+		defer gateway.Close()
+
+		_, err := New(dialer(t, gateway.Listener.Addr().String())).KV().Get(t.Context(), "key")
+		require.Equal(t, status, HTTPStatus(err), err)
+	}
 }

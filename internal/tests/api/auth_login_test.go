@@ -100,3 +100,21 @@ func TestLogin_ThatHasFailedIsSentAgain(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, overloaded.Load(), "no login has failed")
 }
+
+func TestLogin_AuthenticationIsTurnedOffDuringAnOutage(t *testing.T) {
+	t.Parallel()
+	cluster := authServer(t)
+	restrictedClient(t, cluster, "locks/")
+	proxy := proxy(t, cluster)
+	c, _ := countingLogins(t, proxy.Endpoint())
+
+	proxy.Sever()
+	etcdtest.Eventually(t, func() bool { return c.ActiveConnection().GetState() == connectivity.TransientFailure }, "the outage")
+	_, err := rootOf(t, cluster).AuthDisable(t.Context())
+	require.NoError(t, err)
+
+	call := etcdtest.Go(func() error { _, err := concurrency.Inspect(t.Context(), c, "locks/a"); return err })
+	etcdtest.RequireBlocked(t, call)
+	proxy.Heal()
+	require.NoError(t, call.Wait(t))
+}

@@ -3,10 +3,16 @@ package api_test
 import (
 	"context"
 	"fmt"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
@@ -73,4 +79,36 @@ func TestSweeper_FindsALateJoinOnASlowServer(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The keys of joins that got no response share reads, and one of them may not be read.
+func TestSweeper_RefusedKeyHidesNoOther(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		own := session(t, p.client)
+		var refusals atomic.Int64
+		p.setGateway(func(ctx context.Context, txn *pb.TxnRequest) error {
+			switch {
+			case len(keysPut(txn)) > 0:
+				<-ctx.Done()
+				return ctx.Err()
+			case strings.Contains(txn.String(), "forbidden"):
+				refusals.Add(1)
+				return rpctypes.ErrGRPCPermissionDenied
+			}
+			return nil
+		})
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		names := []string{"forbidden", "lock"}
+		together(len(names), func(i int) { assert.Error(t, concurrency.NewMutex(own, names[i]).Lock(ctx)) })
+
+		// One join arrives after all.
+		_, err := s.outside.Put(t.Context(), fmt.Sprintf("lock/%x", own.Lease()), "", clientv3.WithLease(own.Lease()))
+		require.NoError(t, err)
+		s.Sleep(10 * time.Second)
+		require.NotZero(t, refusals.Load())
+		require.Empty(t, etcdtest.Keys(t, s.outside, "lock/"))
+	})
 }

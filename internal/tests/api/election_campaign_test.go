@@ -5,8 +5,10 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/namespace"
+	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
@@ -62,5 +64,22 @@ func TestElection_CanceledOnAClosedSession(t *testing.T) {
 		cancel()
 		require.NoError(t, l.session.Close())
 		require.Equal(t, context.Canceled, h.take(ctx))
+	})
+}
+
+// Proclaim has to ask whether a waiting campaign has won meanwhile.
+func TestProclaim_DuringACampaignReturnsARefusedRead(t *testing.T) {
+	t.Parallel()
+	virtualElectionTest(t, func(t *testing.T, b *electionFixture) {
+		leader := b.rival(t)
+		b.wins(t, leader, "rival")
+		campaign := startBlocked(t, t.Context(), func(ctx context.Context) error { return b.election.Campaign(ctx, "old") })
+
+		b.faults.Refuse(fault.Get, 1, codes.PermissionDenied, rpctypes.ErrPermissionDenied.Error())
+		require.Equal(t, rpctypes.ErrPermissionDenied, b.election.Proclaim(t.Context(), "new"))
+
+		require.NoError(t, leader.Resign(t.Context()))
+		require.NoError(t, campaign.Wait(t))
+		b.leads(t, b.election, "old")
 	})
 }

@@ -442,3 +442,10 @@ func TestInspectPrefix_AgreesWithInspect(t *testing.T) {
 		}
 	})
 }
+
+func TestInspectPrefix_ReturnsARefusal(t *testing.T) {
+	t.Parallel()
+	lines, err := concurrency.InspectPrefix(t.Context(), restrictedClient(t, authServer(t), "locks/"), "")
+	require.Equal(t, rpctypes.ErrPermissionDenied, err)
+	require.Nil(t, lines)
+}

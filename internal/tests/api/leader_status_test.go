@@ -245,3 +245,9 @@ func TestLeaderStatus_DuringWork(t *testing.T) {
 		requireOurPanic(t, func() { concurrency.WithStatus(nil) })
 	})
 }
+
+func TestNewSession_RejectsWithStatus(t *testing.T) {
+	t.Parallel()
+	_, err := concurrency.NewSession(client(t), concurrency.WithStatus(new(concurrency.LeaderStatus)))
+	require.ErrorContains(t, err, "WithStatus is an option of RunLeader")
+}

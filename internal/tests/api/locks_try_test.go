@@ -2,6 +2,8 @@ package api_test
 
 import (
 	"context"
+	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -9,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -56,5 +59,30 @@ func TestTry_AfterOwnTimeout(t *testing.T) {
 			cancel()
 			require.NoError(t, p.try(t))
 		}
+	})
+}
+
+func TestLocks_SimultaneousTriesGetNoMorePermitsThanThereAre(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		const permits = 2
+		mustAcquire(t, s.Locks, "lock", concurrency.Permits(permits))
+		var all []*process
+		for i := range 4 {
+			all = append(all, s.process(fmt.Sprint("process", i)))
+		}
+
+		var holders atomic.Int64
+		together(len(all), func(i int) {
+			err := all[i].Do(t.Context(), "lock", func(context.Context, *concurrency.Held) error {
+				holders.Add(1)
+				s.Sleep(time.Second)
+				return nil
+			}, concurrency.Permits(permits), concurrency.MaxWait(0))
+			if err != nil {
+				assert.ErrorIs(t, err, concurrency.ErrLocked)
+			}
+		})
+		require.EqualValues(t, permits-1, holders.Load())
+		require.Len(t, etcdtest.Keys(t, s.outside, "lock/"), 1)
 	})
 }

@@ -9,9 +9,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -134,4 +136,23 @@ func countLeases(t *testing.T, c *clientv3.Client) int {
 	resp, err := c.Leases(t.Context())
 	require.NoError(t, err)
 	return len(resp.Leases)
+}
+
+func TestLeases_RefusedExtraFailsNoCall(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		c, _, faults := interceptedIn(s.Bubble, "process")
+		c.Username = "guest"
+		locks := openLocks(t, c)
+		holdMany(t, locks, 0, 1)
+
+		faults.Refuse(fault.Grant, 1000, codes.ResourceExhausted, "too many leases")
+		holdMany(t, locks, 1, 50)
+		s.Sleep(time.Minute)
+		require.Len(t, keysPerLease(t, s.outside), 1)
+		require.NoError(t, locks.Health())
+
+		faults.Clear()
+		holdMany(t, locks, 50, 60)
+		require.Greater(t, len(keysPerLease(t, s.outside)), 1)
+	})
 }

@@ -108,3 +108,25 @@ func TestFarBack_RestoreBringsALeftoverBack(t *testing.T) {
 		})
 	}
 }
+
+func TestFarBack_PermitNoticesItsEviction(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		const ahead = 40
+		rivals := session(t, s.outside)
+		for range ahead {
+			go concurrency.NewSemaphore(rivals, "lock", 2).Acquire(t.Context())
+		}
+		etcdtest.WaitKeys(t, s.outside, "lock/", ahead)
+
+		for _, unseen := range []bool{false, true} {
+			call := startBlocked(t, t.Context(), concurrency.NewSemaphore(session(t, s.client), "lock", 2).Acquire)
+			if unseen {
+				s.network.Stall(100 * time.Millisecond)
+				s.network.Cut()
+			}
+			_, err := s.outside.Delete(t.Context(), string(etcdtest.Keys(t, s.outside, "lock/")[ahead].Key))
+			require.NoError(t, err)
+			require.ErrorIs(t, promptly(t, call), concurrency.ErrSessionExpired)
+		}
+	})
+}

@@ -6,10 +6,13 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
@@ -166,4 +169,27 @@ func TestStaleness_RestoredBackup(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestStaleness_AuditsFitALowLimitOfOperations(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		const limit, locks = 4, 10
+		p := s.process("process")
+		held := holdMany(t, p.Locks, 0, locks)
+		s.Sleep(time.Second)
+
+		var audited atomic.Int64
+		p.setGateway(func(_ context.Context, txn *pb.TxnRequest) error {
+			if len(txn.Success) > limit {
+				return rpctypes.ErrGRPCTooManyOps
+			}
+			audited.Add(int64(len(txn.Success)))
+			return nil
+		})
+		s.Sleep(40 * time.Second) // one audit
+		require.EqualValues(t, locks, audited.Load())
+		for _, h := range held {
+			require.NoError(t, h.Ctx().Err())
+		}
+	})
 }

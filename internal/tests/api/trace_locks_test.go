@@ -3,6 +3,7 @@ package api_test
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -105,5 +106,27 @@ func TestTrace_SlowCleanup(t *testing.T) {
 		require.Equal(t, context.DeadlineExceeded, m.Unlock(ctx))
 		require.Equal(t, concurrency.ErrNoAnswer, r.one(t, "LeftBehind").line.Err)
 		r.one(t, "CleanedUp")
+	})
+}
+
+func TestTrace_PanicInAcquiredFreesTheLockForOtherGoroutines(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		var panics atomic.Bool
+		trace := concurrency.WithTrace(&concurrency.Trace{Acquired: func(concurrency.LineEvent) {
+			if panics.Swap(false) {
+				panic("in a hook")
+			}
+		}})
+		locks, local := openLocks(t, s.client, trace), concurrency.NewLocalMutex(session(t, s.client, trace), "lock")
+
+		for kind, do := range map[string]func() error{
+			"Locks":      func() error { return locks.Do(t.Context(), "lock", noWork) },
+			"LocalMutex": func() error { return local.Do(t.Context(), context.Cause) },
+		} {
+			panics.Store(true)
+			requireOurPanic(t, func() { _ = do() })
+			require.Empty(t, etcdtest.Keys(t, s.outside, "lock/"), kind)
+			require.NoError(t, within(t, time.Second, do), kind)
+		}
 	})
 }
