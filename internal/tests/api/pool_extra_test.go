@@ -61,11 +61,13 @@ func TestLeases_AreLostAndClosedOneByOne(t *testing.T) {
 		require.InDelta(t, 3.5, len(counts), 0.5, "a lease gets a key or two more while the next one is granted")
 		require.LessOrEqual(t, slices.Max(slices.Collect(maps.Values(counts))), 34)
 
-		last, err := s.outside.Get(t.Context(), held[99].Key())
+		// A lock near a multiple of 32 may be on the main session, if the grant of the next one has just been too late.
+		onExtra := held[80]
+		key, err := s.outside.Get(t.Context(), onExtra.Key())
 		require.NoError(t, err)
-		_, err = s.outside.Revoke(t.Context(), clientv3.LeaseID(last.Kvs[0].Lease))
+		_, err = s.outside.Revoke(t.Context(), clientv3.LeaseID(key.Kvs[0].Lease))
 		require.NoError(t, err)
-		require.ErrorIs(t, cause(t, held[99].Ctx()), concurrency.ErrSessionExpired)
+		require.ErrorIs(t, cause(t, onExtra.Ctx()), concurrency.ErrSessionExpired)
 		require.NoError(t, held[0].Ctx().Err())
 		require.NoError(t, locks.Health())
 
