@@ -42,6 +42,23 @@ func TestSnapshot(t *testing.T) {
 	require.Greater(t, losses, *histories/10)
 }
 
+// A kept watch can report the release of a rival that has locked again since, with the same key.
+func TestSnapshot_IgnoresTheDeletionOfAnEarlierTicket(t *testing.T) {
+	s := snapshot{
+		prefix: "line/", mine: Ticket{"line/mine", 7}, ahead: []Ticket{{"line/rival", 6}},
+		complete: true, header: &pb.ResponseHeader{Revision: 7},
+	}
+	deletionAt := func(rev int64) v3.WatchResponse {
+		kv := &mvccpb.KeyValue{Key: []byte("line/rival"), ModRevision: rev}
+		return v3.WatchResponse{Header: &pb.ResponseHeader{Revision: rev}, Events: []*v3.Event{{Type: v3.EventTypeDelete, Kv: kv}}}
+	}
+
+	s.apply(deletionAt(5))
+	require.False(t, s.owns())
+	s.apply(deletionAt(8))
+	require.True(t, s.owns())
+}
+
 // lineHistory is a line in a store, and one waiter with a watch of it.
 type lineHistory struct {
 	tb testing.TB

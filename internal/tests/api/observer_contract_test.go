@@ -155,6 +155,26 @@ func TestObserver_IgnoresCandidates(t *testing.T) {
 	})
 }
 
+func TestObserver_SkipsACandidateThatHasLeft(t *testing.T) {
+	eachObserver(t, func(t *testing.T, o *observation) {
+		o.wins(t, o.election, "leader")
+		o.start(t.Context())
+		o.reports("leader")
+		report := etcdtest.Go(func() error { o.reports("stays"); return nil })
+		etcdtest.RequireBlocked(t, report)
+
+		for _, candidate := range []string{"leaves", "stays"} {
+			_, err := o.outside.Put(t.Context(), o.name+"/"+candidate, candidate)
+			require.NoError(t, err)
+		}
+		_, err := o.outside.Delete(t.Context(), o.name+"/leaves")
+		require.NoError(t, err)
+
+		require.NoError(t, o.election.Resign(t.Context()))
+		require.NoError(t, report.Wait(t))
+	})
+}
+
 func TestObserver_SlowReaderGetsTheLatest(t *testing.T) {
 	eachObserver(t, func(t *testing.T, o *observation) {
 		o.start(t.Context())
