@@ -1,0 +1,110 @@
+//go:build check
+
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
+)
+
+// A holder is suspended until its lease has expired, and continues at each point of its successor's work.
+func TestPausedHolder(t *testing.T) {
+	db, url := startPostgres(t)
+	_, err := db.ExecContext(t.Context(), createTable)
+	require.NoError(t, err)
+	etcd := etcdtest.New(t)
+	client := etcd.Client(t)
+
+	for _, c := range []struct {
+		name        string
+		pausedAt    state
+		successorAt state   // when the paused holder continues
+		outcomes    []state // of the paused holder; after a late read, it may notice first that its context has ended
+	}{
+		{"reads before", aboutToRead, aboutToRead, []state{failed}},
+		{"reads between", aboutToRead, aboutToWrite, []state{fenced, failed}},
+		{"reads after", aboutToRead, accepted, []state{fenced, failed}},
+		{"writes before", aboutToWrite, aboutToRead, []state{accepted}},
+		{"writes between", aboutToWrite, aboutToWrite, []state{fenced}},
+		{"writes after", aboutToWrite, accepted, []state{fenced}},
+	} {
+		for row, earlierDeposits := range map[string]int{"new row": 0, "existing row": 1} {
+			t.Run(c.name+"/"+row, func(t *testing.T) {
+				t.Parallel()
+				account := t.Name()
+				var holders []*holder
+				start := func(until state) *holder {
+					h := startHolder(t, etcd.Endpoint(0), url, account)
+					h.runUntil(t, until)
+					require.Equal(t, until, h.state)
+					holders = append(holders, h)
+					return h
+				}
+				for range earlierDeposits {
+					start(accepted)
+				}
+
+				paused := start(c.pausedAt)
+				require.NoError(t, etcdtest.Suspend(paused.process))
+				etcdtest.WaitKeys(t, client, concurrency.Name("locks", "accounts", account)+"/", 0)
+
+				successor := start(c.successorAt)
+				require.NoError(t, etcdtest.Resume(paused.process))
+				paused.runUntil(t, accepted)
+				successor.runUntil(t, accepted)
+
+				var deposited, balance int
+				for _, h := range holders {
+					if h.state == accepted {
+						deposited += amount
+					}
+				}
+				require.NoError(t, db.QueryRowContext(t.Context(), "SELECT balance FROM accounts WHERE id = $1", account).Scan(&balance))
+				require.Equal(t, deposited, balance, wrongBalance(deposited, balance))
+				require.Equal(t, accepted, successor.state)
+				require.Contains(t, c.outcomes, paused.state)
+			})
+		}
+	}
+}
+
+func wrongBalance(deposited, balance int) string {
+	return fmt.Sprintf("deposits of %d were accepted, and the balance is %d", deposited, balance)
+}
+
+// The same test has to fail if only the write carries the token.
+func TestUnfencedReadLosesADeposit(t *testing.T) {
+	path, err := filepath.Abs("accounts.go")
+	require.NoError(t, err)
+	source, err := os.ReadFile(path)
+	require.NoError(t, err)
+	unfenced := strings.NewReplacer(
+		// The driver refuses an argument that the statement doesn't mention.
+		readBalance, `SELECT coalesce(max(balance), 0) FROM accounts WHERE id = $1 AND $2::bigint IS NOT NULL`,
+		writeBalance, `INSERT INTO accounts (id, token, balance) VALUES ($1, $2, $3)
+			ON CONFLICT (id) DO UPDATE SET token = $2, balance = $3 WHERE accounts.token <= $2`,
+	).Replace(string(source))
+
+	dir := t.TempDir()
+	changed, overlay := filepath.Join(dir, "accounts.go"), filepath.Join(dir, "overlay.json")
+	require.NoError(t, os.WriteFile(changed, []byte(unfenced), 0o600))
+	list, err := json.Marshal(map[string]map[string]string{"Replace": {path: changed}})
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(overlay, list, 0o600))
+
+	out, err := exec.CommandContext(t.Context(), "go", "test", "-vet=off", "-ldflags=-s -w", "-tags=check", "-overlay", overlay,
+		"-run", "TestPausedHolder/writes_between").CombinedOutput()
+	require.Error(t, err)
+	require.Contains(t, string(out), wrongBalance(20, 10))
+	require.Contains(t, string(out), wrongBalance(30, 20))
+}
