@@ -46,6 +46,9 @@ type cron struct {
 
 // lead runs the job whenever it is due. The time of the last run is kept in etcd, so a new leader
 // continues where the old one stopped. An interrupted run is not repeated.
+//
+// A leader that is paused may run its job late, beside a later run. So a job that writes needs leader.IsLeader as its guard,
+// or leader.Rev as its token, as in the example bank.
 func (c cron) lead(ctx context.Context, leader *concurrency.Election) error {
 	for {
 		var due time.Time

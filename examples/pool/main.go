@@ -36,7 +36,8 @@ func run(ctx context.Context, env service.Env) error {
 	return service.Serve(ctx, env.Listener, http.NotFoundHandler(), locks.Health)
 }
 
-// A store keeps the results. It should reject a token lower than the last one for the same job.
+// A store keeps the results. Write has to fail for a token lower than the last one for the same job. That is enough only
+// because a job reads nothing from the store. A read would have to store the token too, as in the example bank.
 type store interface {
 	Write(job string, token int64, result string) error
 }

@@ -41,7 +41,8 @@ func run(ctx context.Context, env service.Env) error {
 	return service.Serve(ctx, env.Listener, http.NotFoundHandler(), locks.Health)
 }
 
-// work stands for your own, which fences its writes with held.IsOwner or held.Token.
+// work stands for your own. It guards its writes to etcd with held.IsOwner. In a database, it stores held.Token with each
+// read and checks it with each write, as the example bank does.
 func work(ctx context.Context, _ int, _ *concurrency.Held) error {
 	<-ctx.Done()
 	return nil

@@ -24,6 +24,23 @@ func TestRecipes_AreOnThePages(t *testing.T) {
 		require.NoError(t, err)
 		code := regexp.MustCompile(`(?ms)^func ` + r.function + `\(.*?^}$`).Find(source)
 		require.NotEmpty(t, code)
-		require.Contains(t, string(page), strings.NewReplacer("\t", "    ", "\n", "\n    ").Replace(string(code)))
+		require.Contains(t, string(page), indented(string(code)))
 	}
+}
+
+// make fencing runs this code on PostgreSQL.
+func TestGuide_HasTheSQLOfTheExample(t *testing.T) {
+	source, err := os.ReadFile(filepath.Join(root, "examples", "bank", "accounts.go"))
+	require.NoError(t, err)
+	page, err := os.ReadFile(filepath.Join(root, "docs", "guide.md"))
+	require.NoError(t, err)
+
+	_, afterImports, _ := strings.Cut(string(source), "\n)\n")
+	require.Contains(t, afterImports, "UPDATE accounts")
+	require.Contains(t, string(page), indented(afterImports))
+}
+
+// indented returns code as the pages show it.
+func indented(code string) string {
+	return regexp.MustCompile(`(?m)^.`).ReplaceAllString(strings.ReplaceAll(code, "\t", "    "), "    $0")
 }
