@@ -46,6 +46,7 @@ func TestExamples_FaultyWrites(t *testing.T) {
 		locked       bool
 	}{
 		{"ExampleWithGuard", "invoices", true},
+		{"ExampleLocks_Do", "payments/", true},
 		{"ExampleMutex_Do", "report", true},
 		{"ExampleRWMutex", "config", true},
 		{"ExampleRunLeader", "cleaner/", true},
