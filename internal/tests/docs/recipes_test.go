@@ -16,6 +16,7 @@ func TestRecipes_AreOnThePages(t *testing.T) {
 		{"resignAtEnd", "shutdown_test.go", "sessions.md"},
 		{"checkpoint", "checkpoint_test.go", "elections.md"},
 		{"doWithPermit", "permit_test.go", "locks.md"},
+		{"secureClient", "client_test.go", "operations.md"},
 		{"lead", "elections_test.go", "elections.md"},
 	} {
 		source, err := os.ReadFile(r.file)

@@ -2,6 +2,7 @@ package docs
 
 import (
 	"context"
+	"errors"
 	"os"
 	"regexp"
 	"strconv"
@@ -14,6 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/tests/docs/writes"
 )
@@ -47,13 +49,17 @@ func underALock(
 	return committed, err
 }
 
-func book(stm concurrency.STM, name string, seats int) {
+var errTooMany = errors.New("too many bookings")
+
+func book(stm concurrency.STM, customer, id string) error {
 	// recipe
-	begin, end := "bookings/", clientv3.GetPrefixRangeEnd("bookings/")
-	if len(stm.Range(begin, end)) < seats {
-		stm.Put("bookings/"+name, "")
+	prefix := concurrency.Name("bookings", customer) + "/"
+	if len(stm.Range(prefix, clientv3.GetPrefixRangeEnd(prefix))) >= 4 {
+		return errTooMany
 	}
+	stm.Put(concurrency.Name("bookings", customer, id), "")
 	// end
+	return nil
 }
 
 func take(stm concurrency.STM) (item []byte) {
@@ -173,16 +179,30 @@ func TestUnderALock_ShutdownAndRefusal(t *testing.T) {
 
 func TestBook_LateCommitDoesNotOverbook(t *testing.T) {
 	writes.Run(t, "bookings/", func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
-		try := func(name string, seats int) error {
-			return attempt(t, client, func(stm concurrency.STM) error { book(stm, name, seats); return nil })
+		try := func(customer, id string) error {
+			return attempt(t, client, func(stm concurrency.STM) error { return book(stm, customer, id) })
+		}
+		for _, id := range []string{"1", "2", "3"} {
+			require.NoError(t, try("ann", id))
 		}
 		faults.DelayNext(time.Hour)
-		require.ErrorIs(t, try("ann", 1), concurrency.ErrCommitUnknown)
-		require.NoError(t, try("bob", 1))
+		require.ErrorIs(t, try("ann", "4"), concurrency.ErrCommitUnknown)
+		require.NoError(t, try("ann", "5"))
 		require.False(t, faults.Deliver(t))
+		require.ErrorIs(t, try("ann", "6"), errTooMany)
 
 		faults.Refuse()
-		require.Equal(t, rpctypes.ErrPermissionDenied, try("ann", 2))
+		require.Equal(t, rpctypes.ErrPermissionDenied, try("bob", "7"))
+	})
+}
+
+func TestBook_AThousandTimes(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		client, _ := etcd.Client()
+		for i := range 1000 {
+			require.NoError(t, attempt(t, client, func(stm concurrency.STM) error { return book(stm, strconv.Itoa(i/4), strconv.Itoa(i)) }))
+		}
+		require.Len(t, etcdtest.Keys(t, client, "bookings/"), 1000)
 	})
 }
 

@@ -82,6 +82,22 @@ func TestInstall(t *testing.T) {
 			m.run(t, dir, "grep '=> go.etcd.io/etcd/client/v3 "+version+"' go.mod")
 		})
 	}
+	for _, section := range []string{"Keeping client 3.5 or 3.6", "Keeping an embedded server"} {
+		t.Run(section+" leaves the user's replacements", func(t *testing.T) {
+			dir := t.TempDir()
+			m.run(t, dir, "go mod init try && go get go.etcd.io/etcd/server/v3@v3.6.17")
+			replaced := []string{"go.etcd.io/etcd/client/v3", "go.etcd.io/etcd/client/pkg/v3"}
+			for _, path := range replaced {
+				m.run(t, dir, "go mod edit -replace "+path+"="+path+"@v3.5.36")
+			}
+
+			m.run(t, dir, m.commands(t, section)[0].script)
+			m.run(t, dir, "grep '=> go.etcd.io/etcd/api/v3 v3.6.17' go.mod")
+			for _, path := range replaced {
+				m.run(t, dir, "grep '=> "+path+" v3.5.36' go.mod")
+			}
+		})
+	}
 	t.Run("The command", func(t *testing.T) {
 		bin := t.TempDir()
 		for _, block := range m.commands(t, "The command") {
