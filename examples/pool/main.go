@@ -108,9 +108,11 @@ func (p pool) runJob(ctx context.Context, held *concurrency.Held, job string) er
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // a frozen member never responds
 	defer cancel()
-	resp, err := p.client.Txn(ctx).If(held.IsOwner()).Then(clientv3.OpDelete(jobPrefix + job)).Commit()
+	// Whoever submits a job takes no lock, and may have replaced this one meanwhile.
+	unchanged := clientv3.Compare(clientv3.ModRevision(jobPrefix+job), "=", input.Kvs[0].ModRevision)
+	resp, err := p.client.Txn(ctx).If(held.IsOwner(), unchanged).Then(clientv3.OpDelete(jobPrefix + job)).Commit()
 	if err == nil && !resp.Succeeded {
-		return concurrency.ErrLockLost
+		return errors.New("the job was replaced, or its lock was lost")
 	}
 	return err
 }

@@ -79,6 +79,29 @@ func TestPool_LateWriteIsRejected(t *testing.T) {
 	})
 }
 
+func TestPool_JobThatIsReplacedRunsAgain(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		client, _ := etcd.Client()
+		_, err := client.Put(t.Context(), "jobs/a", "old")
+		require.NoError(t, err)
+		locks := concurrency.NewLocks(client)
+		defer service.Close(locks)
+
+		var inputs []string
+		p := pool{client, locks, logStore{}, func(ctx context.Context, input string) (result string, err error) {
+			inputs = append(inputs, input)
+			if input == "old" {
+				_, err = client.Put(ctx, "jobs/a", "new")
+			}
+			return "", err
+		}}
+		p.sweep(t.Context())
+		p.sweep(t.Context())
+		require.Equal(t, []string{"old", "new"}, inputs)
+		require.Empty(t, etcdtest.Keys(t, client, jobPrefix))
+	})
+}
+
 func TestPool_ShutdownCancelsTheJob(t *testing.T) {
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		client, _ := etcd.Client()
