@@ -1,8 +1,14 @@
 #!/usr/bin/env bash
 # Runs benchmarks in rounds and compares the libraries with benchstat. The raw results go to
-# .build/bench/results.txt. docs/benchmarks.md describes the variables.
+# .build/bench/results.txt. make bench takes the same variables.
 #
 #	[ONLY=pattern] [ROUNDS=5] [WINDOW=400ms] [BASE=commit] [PROFILE=1] scripts/bench.sh [flags]
+#
+# ONLY     a pattern as for go test -bench, such as FreeLock/single/rtt=0s/=256
+# ROUNDS   the number of rounds; 3 for make peers. The Scale benchmarks run once unless ONLY contains Scale.
+# WINDOW   the duration of one throughput measurement
+# BASE     a commit to compare with, in alternating rounds
+# PROFILE  writes CPU profiles of client and server to .build/bench, for go tool pprof
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -10,4 +10,13 @@
 //	go test ./internal/tests/contention -v -all
 //	go test ./internal/tests/contention -v -all -run /bank
 //	go test ./internal/tests/contention -v -all -seed 2
+//
+// A row fails if it gets less than 0.9 of upstream's throughput, misses over 2 in 100 more deadlines, or stays slow after a
+// burst. An uneven latency favors upstream, which sends many commits, of which the luckiest wins. These do worse:
+//
+//   - Three rows with one slow member, or round trips of 5 to 15 ms, have wider limits. They are up to 19% slower, and miss
+//     up to 9 in 100 more deadlines in an overload.
+//   - Wider variations of the latency, which no row has, cost up to a third.
+//   - With -seed 2, two rows at RepeatableReads are a fifth slower in a loop. They read the shared key last, and have a client
+//     for each goroutine.
 package contention

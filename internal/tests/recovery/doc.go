@@ -9,4 +9,16 @@
 //
 // A new workload is a row in workloads_test.go, and a new disturbance one in disturbances_test.go. The moves of the
 // failover options need several members, so their tests are in package failover.
+//
+// # Where recovery is slow
+//
+// With four processes, the worst case for locks is a contended Mutex with a deadline of 1 s. It needs 50 s to recover from a
+// burst, and upstream's needs 10 s. With more, an overload can last:
+//
+//   - On one server with 40 requests a second and a TTL of 10 s, uncontended locks recover in about three minutes with
+//     -processes 32, and not with 100, whereas upstream's do. 80 candidates in 20 elections need over four minutes after an outage.
+//   - On three servers with the failover options, clients come to rest at 1.4 times the capacity of one member, and often not at
+//     twice that capacity.
+//   - If each of those serves 200 requests a second, 320 clients with sessions at 30% load recover from a pause of 3 s within
+//     35 s, but 400 clients at half load don't.
 package recovery

@@ -18,6 +18,8 @@ type batchShape struct {
 func (s batchShape) String() string { return s.name }
 
 // BenchmarkLimit measures how many free locks etcd can serve in full batches. Bare ones exclude nobody.
+// One member without fsync gets four batches of 64 locks at a time. maintainers/benchmarks.txt has the results, which show
+// what the comparisons of a safe lock cost.
 func BenchmarkLimit(b *testing.B) {
 	const requests, locksEach = 4, 64
 
