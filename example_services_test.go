@@ -33,7 +33,10 @@ func ExampleLocks_shards() {
 			name := concurrency.Name("shards", strconv.Itoa(shard))
 			// Whether the shard is taken or its lock is lost, the worker moves on to the next one.
 			err := locks.Do(ctx, name, func(ctx context.Context, _ *concurrency.Held) error {
-				started <- shard
+				select {
+				case started <- shard:
+				default: // nobody listens once all shards have started
+				}
 				<-ctx.Done() // serve the shard until then
 				return nil
 			}, concurrency.MaxWait(0))

@@ -21,8 +21,8 @@ const lastRunKey = "cron/last"
 func main() { service.Main(run) }
 
 func run(ctx context.Context, env service.Env) error {
-	c := cron{time.Minute, env.STMOptions, func(ctx context.Context, due time.Time) error {
-		slog.InfoContext(ctx, "running the job", "due", due)
+	c := cron{time.Minute, env.STMOptions, func(ctx context.Context, leader *concurrency.Election, due time.Time) error {
+		slog.InfoContext(ctx, "running the job", "due", due, "token", leader.Rev())
 		return nil
 	}}
 	var status concurrency.LeaderStatus
@@ -41,7 +41,7 @@ func run(ctx context.Context, env service.Env) error {
 type cron struct {
 	interval   time.Duration
 	stmOptions []concurrency.STMOption
-	job        func(ctx context.Context, due time.Time) error
+	job        func(ctx context.Context, leader *concurrency.Election, due time.Time) error
 }
 
 // lead runs the job whenever it is due. The time of the last run is kept in etcd, so a new leader
@@ -74,7 +74,7 @@ func (c cron) lead(ctx context.Context, leader *concurrency.Election) error {
 		if err != nil {
 			return err
 		}
-		if err := c.job(ctx, due); err != nil {
+		if err := c.job(ctx, leader, due); err != nil {
 			slog.ErrorContext(ctx, "job failed", "err", err)
 		}
 	}

@@ -34,7 +34,7 @@ func TestCron_RunsOnceEveryMinute(t *testing.T) {
 			client, network := etcd.Client()
 			networks = append(networks, network)
 			go func() {
-				c := cron{time.Minute, nil, func(_ context.Context, due time.Time) error {
+				c := cron{time.Minute, nil, func(_ context.Context, _ *concurrency.Election, due time.Time) error {
 					runs <- run{i, due}
 					return nil
 				}}
@@ -86,7 +86,7 @@ func TestCron_SurvivesAnUnknownCommit(t *testing.T) {
 				unknown++
 			}
 		}})
-		c := cron{time.Minute, []concurrency.STMOption{trace}, func(_ context.Context, due time.Time) error {
+		c := cron{time.Minute, []concurrency.STMOption{trace}, func(_ context.Context, _ *concurrency.Election, due time.Time) error {
 			if runs = append(runs, due); len(runs) == 10 {
 				cancel()
 				return nil
@@ -109,7 +109,7 @@ func TestCron_SurvivesALateCommit(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 		defer cancel()
 		runs := 0
-		c := cron{time.Minute, nil, func(_ context.Context, due time.Time) error {
+		c := cron{time.Minute, nil, func(_ context.Context, _ *concurrency.Election, due time.Time) error {
 			require.Less(t, time.Since(due), 5*time.Second)
 			if runs++; runs == 3 {
 				require.False(t, faults.Deliver(t))
@@ -140,7 +140,7 @@ func TestCron_OnADistantServer(t *testing.T) {
 		network.SetLatency(1100 * time.Millisecond)
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 		defer cancel()
-		c := cron{time.Minute, nil, func(context.Context, time.Time) error {
+		c := cron{time.Minute, nil, func(context.Context, *concurrency.Election, time.Time) error {
 			cancel()
 			return nil
 		}}
@@ -159,7 +159,7 @@ func TestCron_WarnsOfALastRunInTheFuture(t *testing.T) {
 		require.NoError(t, err)
 		ctx, cancel := context.WithTimeout(t.Context(), 6*time.Minute)
 		defer cancel()
-		c := cron{time.Minute, nil, func(context.Context, time.Time) error {
+		c := cron{time.Minute, nil, func(context.Context, *concurrency.Election, time.Time) error {
 			cancel()
 			return nil
 		}}

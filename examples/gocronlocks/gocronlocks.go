@@ -1,5 +1,7 @@
 // Package gocronlocks lets the gocron schedulers of several processes share their jobs. Pass a
 // [Locker] to gocron.WithDistributedLocker, or an [Elector] to gocron.WithDistributedElector.
+//
+// Neither gives a job a token or a guard. A job that has to fence its writes calls Locks.Do itself.
 package gocronlocks
 
 import (

@@ -76,8 +76,14 @@ func (p pool) sweep(ctx context.Context) (done int) {
 		return 0
 	}
 	for _, kv := range resp.Kvs {
+		// In a long list, others have finished most jobs by now. A read costs etcd less than a lock.
+		current, err := p.client.Get(ctx, string(kv.Key), clientv3.WithCountOnly())
+		if err == nil && current.Count == 0 {
+			continue
+		}
+
 		job := strings.TrimPrefix(string(kv.Key), jobPrefix)
-		err := p.locks.Do(ctx, concurrency.Name("locks", "jobs", job), func(ctx context.Context, held *concurrency.Held) error {
+		err = p.locks.Do(ctx, concurrency.Name("locks", "jobs", job), func(ctx context.Context, held *concurrency.Held) error {
 			return p.runJob(ctx, held, job)
 		}, concurrency.MaxWait(0))
 		switch {
