@@ -1,7 +1,9 @@
 // Command bank keeps balances in PostgreSQL, and loses no deposit if a replica is paused while it holds a lock:
 //
 //	DATABASE_URL=postgres://localhost/bank go run ./bank
-//	curl -d amount=10 localhost:8080/accounts/ann/deposits
+//	curl -i -d amount=10 localhost:8080/accounts/ann/deposits
+//
+// A real bank would also store an ID with each deposit, so that a caller could retry one whose outcome is unknown.
 package main
 
 import (
@@ -11,6 +13,7 @@ import (
 	"log/slog"
 	"net/http"
 	"os"
+	"regexp"
 	"strconv"
 	"time"
 
@@ -56,8 +59,14 @@ func (b bank) handler() http.Handler {
 	return mux
 }
 
+var validAccount = regexp.MustCompile(`^[\w-]{1,64}$`)
+
 func (b bank) postDeposit(w http.ResponseWriter, r *http.Request) {
 	account := r.PathValue("account")
+	if !validAccount.MatchString(account) {
+		http.Error(w, "an account's name has up to 64 of the characters A-Z, a-z, 0-9, _ and -", http.StatusBadRequest)
+		return
+	}
 	amount, err := strconv.ParseInt(r.FormValue("amount"), 10, 64)
 	if err != nil || amount < 1 || amount > 1_000_000 {
 		http.Error(w, "the amount has to be a whole number from 1 to 1000000", http.StatusBadRequest)
@@ -68,6 +77,7 @@ func (b bank) postDeposit(w http.ResponseWriter, r *http.Request) {
 	case err == nil:
 		w.WriteHeader(http.StatusNoContent)
 	case errors.Is(err, concurrency.ErrNotAcquired), errors.Is(err, errFenced):
+		slog.WarnContext(r.Context(), "a deposit was refused", "account", account, "err", err)
 		http.Error(w, "nothing was deposited; try again", http.StatusServiceUnavailable)
 	default:
 		slog.ErrorContext(r.Context(), "a deposit failed", "account", account, "err", err)

@@ -17,6 +17,7 @@ func TestRecipes_AreOnThePages(t *testing.T) {
 		{"checkpoint", "checkpoint_test.go", "elections.md"},
 		{"doWithPermit", "permit_test.go", "locks.md"},
 		{"secureClient", "client_test.go", "operations.md"},
+		{`\(b bank\) deposit`, root + "/examples/bank/main.go", "guide.md"},
 		{"lead", "elections_test.go", "elections.md"},
 	} {
 		source, err := os.ReadFile(r.file)
