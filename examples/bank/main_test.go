@@ -55,4 +55,7 @@ func TestService(t *testing.T) {
 
 	shutDown()
 	require.NoError(t, running.Wait(t))
+	leases, err := client.Leases(t.Context())
+	require.NoError(t, err)
+	require.Empty(t, leases.Leases)
 }
