@@ -5,6 +5,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
@@ -67,7 +68,10 @@ func (c *Cluster) launchEmbedded(i int) (server, error) {
 		c.config(i, cfg)
 	}
 	register := cfg.ServiceRegister
+	var registering sync.Mutex // with TLS, two listeners start at once
 	cfg.ServiceRegister = func(s *grpc.Server) {
+		registering.Lock()
+		defer registering.Unlock()
 		srv.grpc = append(srv.grpc, s)
 		if register != nil {
 			register(s)
