@@ -20,6 +20,8 @@ import (
 // embedded is a member that runs inside the process.
 type embedded struct {
 	etcd *embed.Etcd
+
+	mu   sync.Mutex // each listener registers its gRPC server from a goroutine of its own
 	grpc []*grpc.Server
 }
 
@@ -68,10 +70,9 @@ func (c *Cluster) launchEmbedded(i int) (server, error) {
 		c.config(i, cfg)
 	}
 	register := cfg.ServiceRegister
-	var registering sync.Mutex // with TLS, two listeners start at once
 	cfg.ServiceRegister = func(s *grpc.Server) {
-		registering.Lock()
-		defer registering.Unlock()
+		srv.mu.Lock()
+		defer srv.mu.Unlock()
 		srv.grpc = append(srv.grpc, s)
 		if register != nil {
 			register(s)
@@ -95,9 +96,13 @@ func (c *Cluster) writeCert() error {
 }
 
 func (e *embedded) stop() {
+	e.mu.Lock()
+	servers := e.grpc
+	e.mu.Unlock()
+
 	// Close by itself waits: for open watches to end, for a peer to take over
 	// the leadership, and, in a member that never found a quorum, for ever.
-	for _, s := range e.grpc {
+	for _, s := range servers {
 		s.Stop()
 	}
 	e.etcd.Server.HardStop()
