@@ -7,6 +7,7 @@ package gocronlocks
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"time"
 
 	"github.com/go-co-op/gocron/v2"
@@ -16,7 +17,13 @@ import (
 )
 
 // Locker lets each job run on one scheduler at a time. The others skip the run, because waiting would
-// repeat it. A scheduler whose clock is behind by more than the job takes still repeats the run.
+// repeat it. Give each job a name with gocron.WithName, or jobs that have the same function share a lock,
+// and skip each other.
+//
+// A scheduler that is late by more than the job takes, because of its clock or a pause, still repeats the run.
+// And if etcd takes over a second, as it can when hundreds of jobs are due at once, all schedulers may skip
+// a run. Spread such jobs out, or use an [Elector].
+//
 // A loss of the lock stops no running job, so shut the scheduler down before you close Locks.
 type Locker struct{ Locks *concurrency.Locks }
 
@@ -24,6 +31,9 @@ type Locker struct{ Locks *concurrency.Locks }
 func (l Locker) Lock(ctx context.Context, job string) (gocron.Lock, error) {
 	held, err := l.Locks.Acquire(ctx, concurrency.Name("locks", "gocron", job), concurrency.MaxWait(0))
 	if err != nil {
+		if !errors.Is(err, concurrency.ErrLocked) { // gocron would skip the run silently
+			slog.Warn("skipping a run", "job", job, "err", err)
+		}
 		return nil, err
 	}
 	return lock{held}, nil
@@ -34,6 +44,9 @@ type lock struct{ held *concurrency.Held }
 func (l lock) Unlock(ctx context.Context) error { return l.held.Release(ctx) }
 
 // Elector lets one scheduler run all jobs. The zero value is ready for [Elector.Run].
+//
+// A run that is due while no scheduler leads is skipped, and not made up for. If a leader dies or is paused,
+// that goes on until its lease has expired.
 type Elector struct{ status concurrency.LeaderStatus }
 
 var errNotLeading = errors.New("this scheduler is not the leader")

@@ -2,6 +2,8 @@ package gocronlocks
 
 import (
 	"context"
+	"log"
+	"strings"
 	"testing"
 	"time"
 
@@ -84,6 +86,30 @@ func TestLocker_ShutdownAndRefusal(t *testing.T) {
 		faults.Refuse()
 		_, err = Locker{locks}.Lock(t.Context(), "report")
 		require.ErrorIs(t, err, rpctypes.ErrPermissionDenied)
+	})
+}
+
+func TestLocker_LogsARunThatMayBeLost(t *testing.T) {
+	var logged strings.Builder
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(&logged)
+
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		client, network := etcd.Client()
+		locker := Locker{concurrency.NewLocks(client)}
+		defer locker.Locks.Close(context.Background())
+
+		held, err := locker.Lock(t.Context(), "report")
+		require.NoError(t, err)
+		_, err = locker.Lock(t.Context(), "report")
+		require.ErrorIs(t, err, concurrency.ErrLocked)
+		require.NoError(t, held.Unlock(t.Context()))
+		require.Empty(t, logged.String())
+
+		network.Stall(2 * time.Second)
+		_, err = locker.Lock(t.Context(), "report")
+		require.ErrorIs(t, err, concurrency.ErrUnavailable)
+		require.Contains(t, logged.String(), "skipping a run job=report")
 	})
 }
 
