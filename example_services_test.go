@@ -17,6 +17,7 @@ import (
 
 // Replicas spread shards among themselves with one lock per shard. Each replica has two workers, so
 // it serves at most two shards. Spare workers keep looking, and take over when a replica fails.
+// A worker tries five shards a second, so for hundreds of shards, see examples/shards in the repository.
 func ExampleLocks_shards() {
 	client, err := clientv3.NewFromURL("localhost:2379")
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"log"
 	"testing"
 	"time"
 
@@ -18,7 +19,11 @@ func lead(ctx context.Context, e *concurrency.Election, stepDown <-chan struct{}
 	jobCtx, stop := context.WithCancel(ctx)
 	defer stop()
 	done := make(chan error, 1)
-	go func() { done <- job(jobCtx) }()
+	go func() {
+		err := job(jobCtx)
+		log.Print("the job has ended: ", err)
+		done <- err
+	}()
 	select {
 	case err := <-done:
 		return cmp.Or(ctx.Err(), err)

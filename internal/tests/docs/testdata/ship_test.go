@@ -1,6 +1,6 @@
 package main
 
-// TestGuide adds this file to the guide's service. The test runs in virtual time.
+// TestGuide adds this file to the guide's service. TestFaultyWrites runs in virtual time.
 
 import (
 	"context"
@@ -38,4 +38,10 @@ func TestFaultyWrites(t *testing.T) {
 		require.Equal(t, http.StatusInternalServerError, post("2"))
 		require.Equal(t, 3, faults.Count())
 	})
+}
+
+func TestMissingOrder(t *testing.T) {
+	w := httptest.NewRecorder()
+	service{}.ServeHTTP(w, httptest.NewRequest("POST", "/ship", nil))
+	require.Equal(t, http.StatusBadRequest, w.Code)
 }
