@@ -42,6 +42,18 @@ func TestGuide_HasTheSQLOfTheExample(t *testing.T) {
 	require.Contains(t, string(page), indented(afterImports))
 }
 
+func TestTransactions_HasTheTransferOfTheExample(t *testing.T) {
+	source, err := os.ReadFile(filepath.Join(root, "example_test.go"))
+	require.NoError(t, err)
+	page, err := os.ReadFile(filepath.Join(root, "docs", "transactions.md"))
+	require.NoError(t, err)
+
+	_, example, _ := strings.Cut(string(source), "func ExampleNewSTM()")
+	code := regexp.MustCompile(`(?ms)^\ttransfer := func\(.*?^\t}$`).FindString(example)
+	require.Contains(t, code, "NewSTM")
+	require.Contains(t, string(page), strings.ReplaceAll(code, "\t", "    "))
+}
+
 // indented returns code as the pages show it.
 func indented(code string) string {
 	return regexp.MustCompile(`(?m)^.`).ReplaceAllString(strings.ReplaceAll(code, "\t", "    "), "    $0")
