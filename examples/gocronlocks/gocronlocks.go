@@ -17,12 +17,15 @@ import (
 )
 
 // Locker lets each job run on one scheduler at a time. The others skip the run, because waiting would
-// repeat it. Give each job a name with gocron.WithName, or jobs that have the same function share a lock,
-// and skip each other.
+// repeat it. With gocron.WithName, give each job a name of its own, the same on all schedulers. Otherwise
+// jobs that have the same function share a lock, and skip each other.
 //
-// A scheduler that is late by more than the job takes, because of its clock or a pause, still repeats the run.
-// And if etcd takes over a second, as it can when hundreds of jobs are due at once, all schedulers may skip
-// a run. Spread such jobs out, or use an [Elector].
+// A run can still be repeated or lost:
+//
+//   - A scheduler that is late by more than the job takes, because of its clock or a pause, repeats the run.
+//   - If a scheduler dies during a job, the others skip that job until the scheduler's lease has expired.
+//   - If etcd needs more than a second to respond, a scheduler logs a warning and skips the run, whether or not
+//     another one has it. That can happen when hundreds of jobs are due at once, so spread them out, or use an [Elector].
 //
 // A loss of the lock stops no running job, so shut the scheduler down before you close Locks.
 type Locker struct{ Locks *concurrency.Locks }
@@ -46,7 +49,7 @@ func (l lock) Unlock(ctx context.Context) error { return l.held.Release(ctx) }
 // Elector lets one scheduler run all jobs. The zero value is ready for [Elector.Run].
 //
 // A run that is due while no scheduler leads is skipped, and not made up for. If a leader dies or is paused,
-// that goes on until its lease has expired.
+// runs are skipped until its lease has expired.
 type Elector struct{ status concurrency.LeaderStatus }
 
 var errNotLeading = errors.New("this scheduler is not the leader")

@@ -35,12 +35,12 @@ func applyOnce(stm concurrency.STM, id string, apply func(concurrency.STM) error
 }
 
 func underALock(
-	ctx context.Context, client *clientv3.Client, locks *concurrency.Locks, name string, transfer func(concurrency.STM) error,
+	ctx context.Context, client *clientv3.Client, locks *concurrency.Locks, name string, apply func(concurrency.STM) error,
 ) (error, error) {
 	// recipe
 	var committed error
 	err := locks.Do(ctx, name, func(ctx context.Context, held *concurrency.Held) error {
-		_, committed = concurrency.NewSTM(client, transfer,
+		_, committed = concurrency.NewSTM(client, apply, // your func(concurrency.STM) error
 			concurrency.WithGuard(held.IsOwner()), // one for each lock that you hold
 			concurrency.WithAbortContext(ctx))     // stops waiting when the lock is lost
 		return committed
