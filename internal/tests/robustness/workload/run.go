@@ -148,7 +148,7 @@ func (r *Run) Work(ctx context.Context) {
 // Close closes all clients.
 func (r *Run) Close() {
 	for _, n := range r.Nodes {
-		n.client.Close()
+		r.Plan.Setup.closeClient(n.client)
 	}
 	r.Operator.Close()
 }
