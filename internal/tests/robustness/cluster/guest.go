@@ -54,8 +54,8 @@ func (g Guest) Work(ctx context.Context) (*workload.Report, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer run.Close()
 	run.Work(ctx)
+	run.Close() // first, because the report counts a Close that hangs
 	return run.Count(), nil
 }
 

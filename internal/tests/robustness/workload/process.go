@@ -40,13 +40,14 @@ func (w *worker) runProcess(ctx context.Context, number int) {
 	if err != nil { // a fault has hit the login
 		return
 	}
-	defer client.Close()
 	w.Plan.Apply(client)
 	signal, stopWork := context.WithCancel(ctx)
 	p := &worker{rnd: w.rand("process", number), index: 1000 + number, Node: &Node{
 		Run: w.Run, Conditions: w.Conditions, Name: w.Name, lib: w.lib, who: w.who, client: client,
 		signal: signal, pending: map[*pendingCall]bool{},
 	}}
+	defer p.closeClient()
+
 	var work sync.WaitGroup
 	work.Go(func() { pick(p.rnd, programs)(p, signal) })
 	w.awaitSignal(ctx)

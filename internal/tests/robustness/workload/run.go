@@ -145,14 +145,6 @@ func (r *Run) Work(ctx context.Context) {
 	}
 }
 
-// Close closes all clients.
-func (r *Run) Close() {
-	for _, n := range r.Nodes {
-		r.Plan.Setup.closeClient(n.client)
-	}
-	r.Operator.Close()
-}
-
 // Now returns the time since the beginning.
 func (r *Run) Now() time.Duration { return r.rec.Now() }
 

@@ -3,8 +3,6 @@ package workload
 import (
 	"bytes"
 	"slices"
-	"sync"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -95,17 +93,4 @@ func (s Setup) localTxn(txn *pb.TxnRequest) *pb.TxnRequest {
 		}
 	}
 	return txn
-}
-
-// closeClient closes a client that [Setup.Apply] has set up. Behind a wrapper, the library uses etcd's own Watcher, whose
-// Close can deadlock after a refused watch. So this limits the wait, as docs/troubleshooting.md tells such programs to.
-func (s Setup) closeClient(client *clientv3.Client) {
-	if !s.WrappedWatcher {
-		client.Close()
-		return
-	}
-
-	var closing sync.WaitGroup
-	closing.Go(func() { client.Close() })
-	waitFor(&closing, time.Minute)
 }
