@@ -23,8 +23,10 @@ func (r *Run) Close() {
 
 // closeClient closes the node's client. Behind a wrapper, the library uses etcd's own Watcher, whose Close can deadlock after
 // a refused watch. So this limits the wait, as docs/troubleshooting.md tells such programs to.
+//
+// In these runs, only a cluster with a password refuses watches. A hang anywhere else has another cause, and must show.
 func (n *Node) closeClient() {
-	if !n.Plan.WrappedWatcher {
+	if !n.Plan.WrappedWatcher || n.client.Username == "" {
 		n.client.Close()
 		return
 	}

@@ -21,16 +21,18 @@ func (w stuckWatcher) Close() error {
 	return nil
 }
 
-func TestCloseClient_GivesUpOnlyOnAWrappedWatcher(t *testing.T) {
+func TestCloseClient_GivesUpOnlyOnAWrappedWatcherWithAPassword(t *testing.T) {
 	for _, c := range []struct {
 		name         string
 		wrapped      bool
+		user         string
 		takes, waits time.Duration
 		counted      int
 	}{
-		{"Stuck", false, time.Hour, time.Hour, 0},
-		{"WrappedAndStuck", true, time.Hour, closePatience, 1},
-		{"Wrapped", true, time.Millisecond, time.Millisecond, 0},
+		{"NotWrapped", false, "service", time.Hour, time.Hour, 0},
+		{"NoPassword", true, "", time.Hour, time.Hour, 0},
+		{"Stuck", true, "service", time.Hour, closePatience, 1},
+		{"NotStuck", true, "service", time.Millisecond, time.Millisecond, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -38,7 +40,7 @@ func TestCloseClient_GivesUpOnlyOnAWrappedWatcher(t *testing.T) {
 				time.AfterFunc(c.takes, func() { close(freed) })
 				run := &Run{Plan: Plan{Setup: Setup{WrappedWatcher: c.wrapped}}, rec: history.NewRecorderSince(time.Now())}
 				n := &Node{Run: run, Name: "client-0", client: clientv3.NewCtxClient(t.Context())}
-				n.client.Watcher = stuckWatcher{freed: freed}
+				n.client.Watcher, n.client.Username = stuckWatcher{freed: freed}, c.user
 
 				n.closeClient()
 				waited := run.Now()
@@ -49,4 +51,9 @@ func TestCloseClient_GivesUpOnlyOnAWrappedWatcher(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestCloseClient_LetsAProcessEndInTime(t *testing.T) {
+	run := &Run{Plan: Plan{TTLs: []int{1}}}
+	require.Less(t, closePatience, run.settling())
 }
