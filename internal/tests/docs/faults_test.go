@@ -73,18 +73,14 @@ func TestExamples_FaultyWrites(t *testing.T) {
 			}
 		})
 	}
-	// An example that carried on after these errors would wait forever.
-	for _, e := range []struct {
-		name, prefix string
-		spared       int
-	}{
-		{"ExampleBarrier", "barriers/", 1}, // the hold passes, the release does not
-		{"ExampleDoubleBarrier", "barriers/phase/ready", 0},
-		{"ExampleLeadersOf", "leaders/", 0},
+	// An example that carried on after these errors would let its workers pass too early, or wait forever.
+	for _, e := range []struct{ name, prefix string }{
+		{"ExampleBarrier", "barriers/"},
+		{"ExampleDoubleBarrier", "barriers/phase/ready"},
+		{"ExampleLeadersOf", "leaders/"},
 	} {
 		t.Run(e.name+"/refused", func(t *testing.T) {
 			faults := writes.Below(e.prefix)
-			faults.Spare(e.spared)
 			faults.Refuse()
 			_, p := start(t, e.name, faults)
 			require.Error(t, p.exited.Wait(t))

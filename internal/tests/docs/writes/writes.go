@@ -22,7 +22,6 @@ type Faults struct {
 	prefix string
 
 	mu       sync.Mutex
-	spared   int
 	count    int
 	refusing bool
 	delaying bool
@@ -35,13 +34,6 @@ type request func(context.Context) (resp any, err error)
 
 // Below returns the faults for the keys with the prefix. None is set yet.
 func Below(prefix string) *Faults { return &Faults{prefix: prefix} }
-
-// Spare exempts the next n writes from the faults and from [Faults.Count].
-func (f *Faults) Spare(n int) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.spared = n
-}
 
 // Refuse fails all further writes with a permanent error, [rpctypes.ErrPermissionDenied].
 func (f *Faults) Refuse() {
@@ -102,11 +94,6 @@ func (f *Faults) intercept(ctx context.Context, req any, send request) (any, err
 		return send(ctx)
 	}
 	f.mu.Lock()
-	if f.spared > 0 {
-		f.spared--
-		f.mu.Unlock()
-		return send(ctx)
-	}
 	f.count++
 	refusing, delaying, timeout := f.refusing, f.delaying, f.timeout
 	if delaying {
