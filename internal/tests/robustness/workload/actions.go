@@ -100,8 +100,9 @@ func (r *Run) take(k queuedKey) bool {
 
 // An eviction is when the operator has asked for the deletion of a key in the queue of a name.
 type eviction struct {
-	name string
-	at   time.Duration
+	name  string
+	token int64
+	at    time.Duration
 }
 
 // noteEvicted records that the operator is about to delete a key.
@@ -110,7 +111,7 @@ func (r *Run) noteEvicted(k queuedKey) {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.evicted[k.Lease] = append(r.evicted[k.Lease], eviction{k.Name, r.Now()})
+	r.evicted[k.Lease] = append(r.evicted[k.Lease], eviction{k.Name, k.Token, r.Now()})
 }
 
 // mayHaveLostKeys reports whether the operator has deleted a key of the lease or revoked it so far, or the run can't tell.
@@ -122,6 +123,19 @@ func (r *Run) mayHaveLostKeys(lease int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.evicted[lease]) > 0 || r.revoked[lease].ordered != 0
+}
+
+// mayHaveLost reports whether an ownership had a reason to be lost so far: its session has ended, the operator has deleted its
+// key or revoked its lease, or the run can't tell.
+func (r *Run) mayHaveLost(o ownership) bool {
+	if o.session.Ctx().Err() != nil || !r.Plan.knowsKeys() {
+		return true
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	hit := func(e eviction) bool { return e.token == o.Token && slices.Contains(o.names(), e.name) }
+	return r.revoked[o.Lease].ordered != 0 || slices.ContainsFunc(r.evicted[o.Lease], hit)
 }
 
 // confirmsLoss reports whether the operator has revoked the lease, or since a time has deleted a key of it for one of the names.

@@ -87,10 +87,10 @@ func (w *worker) takeLocal(ctx context.Context, s *session, name string, m *conc
 			return
 		}
 	}
-	hold(ctx, nil)
+	o := hold(ctx, nil)
 	c.op, c.limit = "LocalMutex.Unlock", w.patience()
 	_ = w.call(ctx, c, m.Unlock)
-	w.checkReleased(c.op, name, owned)
+	w.checkReleased(c.op, o, owned)
 }
 
 // exclude checks that no other goroutine of the session holds the lock until end is called, not even after the lock was

@@ -1,12 +1,15 @@
 package workload
 
 import (
+	"context"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/contexts"
+	"example.com/etcd/concurrency/internal/tests/library"
 	"example.com/etcd/concurrency/internal/tests/robustness/history"
 )
 
@@ -25,4 +28,43 @@ func TestCostOfProclaim(t *testing.T) {
 	assert.True(t, tooSlow(&session{lent: true}, "", 2))
 	assert.False(t, tooSlow(&session{lent: true}, deposed, 2), "it asks for the lease")
 	assert.True(t, tooSlow(&session{lent: true}, deposed, 3))
+}
+
+// sessionWithContext is a session of which only the context is used.
+type sessionWithContext struct {
+	library.Session
+	ctx context.Context
+}
+
+func (s sessionWithContext) Ctx() context.Context { return s.ctx }
+
+func TestLossDuringARelease(t *testing.T) {
+	const name, token, lease = "lock", 7, 1
+	lost := contexts.Ended(concurrency.ErrKeyDeleted)
+	unfounded := func(p Plan, trouble func(*Run, *session)) bool {
+		r := oneNode(p)
+		r.rec = history.NewRecorderSince(time.Now())
+		s := &session{Session: sessionWithContext{ctx: t.Context()}}
+		trouble(r, s)
+
+		w := &worker{Node: r.Nodes[0]}
+		w.checkReleased("Unlock", ownership{Hold: history.Hold{Name: name, Token: token, Lease: lease}, session: s}, lost)
+		return len(r.violations) > 0
+	}
+	none := func(*Run, *session) {}
+	evicted := func(name string, token int64) func(*Run, *session) {
+		return func(r *Run, _ *session) { r.evicted = map[int64][]eviction{lease: {{name: name, token: token}}} }
+	}
+	revoked := func(r *Run, _ *session) { r.revoked = map[int64]revocation{lease: {ordered: time.Second}} }
+	expired := func(_ *Run, s *session) { s.Session = sessionWithContext{ctx: lost} }
+	pauses := Plan{Pauses: true}
+
+	assert.False(t, unfounded(pauses, evicted(name, token)))
+	assert.False(t, unfounded(pauses, revoked))
+	assert.False(t, unfounded(pauses, expired))
+	assert.False(t, unfounded(Plan{Pauses: true, Restores: true}, none), "a restore may have taken the key")
+	assert.True(t, unfounded(pauses, none))
+	assert.True(t, unfounded(pauses, evicted(name, token-1)), "that was an earlier key")
+	assert.True(t, unfounded(pauses, evicted("other", token)), "that was another key of the same batch")
+	assert.True(t, unfounded(Plan{}, evicted(name, token)), "without pauses, the release ends the context at once")
 }

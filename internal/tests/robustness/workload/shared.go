@@ -137,7 +137,7 @@ func (w *worker) holdTurn(
 	o := w.owningTurn(s, name, t)
 	owned := w.hold(ctx, o)
 	err := w.callTurn(ctx, s, name, t, t.unlock, t.release)
-	w.checkReleased(t.unlock, name, owned)
+	w.checkReleased(t.unlock, o, owned)
 	w.checkRelease(t.unlock, o, err)
 	w.writeAfterRelease(ctx, o)
 	return err
