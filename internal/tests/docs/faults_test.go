@@ -3,12 +3,9 @@
 package docs
 
 import (
-	"bytes"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -23,23 +20,12 @@ import (
 // TestExamples_FaultyWrites runs the examples that write with a write that is refused, and with one that times out and
 // arrives after the example has lost its locks.
 func TestExamples_FaultyWrites(t *testing.T) {
-	dir := newModule(t, "doc.go", "package concurrency")
-	for _, name := range []string{"example_test.go", "example_services_test.go"} {
-		text, err := os.ReadFile(filepath.Join(root, name))
-		require.NoError(t, err)
-		text = bytes.ReplaceAll(text, []byte(`"`+address+`"`), []byte("endpoint"))
-		require.NoError(t, os.WriteFile(filepath.Join(dir, name), text, 0o600))
-	}
-	endpoint := "package concurrency_test\nimport \"os\"\nvar endpoint = os.Getenv(\"ENDPOINT\")\n"
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "endpoint_test.go"), []byte(endpoint), 0o600))
-	run(t, dir, "go", "test", "-mod=mod", "-vet=off", "-ldflags=-s -w", "-c", "-o", "examples.exe", ".")
-
+	startExample := newVariant(t).build(t)
 	start := func(t *testing.T, example string, faults *writes.Faults) (*etcdtest.Cluster, *process) {
 		server := etcdtest.New(t, etcdtest.Config(func(_ int, cfg *embed.Config) {
 			cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, faults.ServerOption())
 		}))
-		t.Setenv("ENDPOINT", server.Endpoint(0))
-		return server, startProcess(t, filepath.Join(dir, "examples.exe"), "-test.run=^"+example+"$")
+		return server, startExample(t, example, server.Endpoint(0))
 	}
 	for _, e := range []struct {
 		name, prefix string
@@ -139,42 +125,4 @@ func TestServices_RevokeTheirLeasesOnSIGTERM(t *testing.T) {
 			requireNoLeases(t, server)
 		})
 	}
-}
-
-// A process runs until the test ends, at the latest.
-type process struct {
-	cmd    *exec.Cmd
-	exited *etcdtest.Call
-	output bytes.Buffer // may be read after the exit
-}
-
-func startProcess(t *testing.T, path string, args ...string) *process {
-	p := &process{cmd: exec.CommandContext(t.Context(), path, args...)}
-	p.cmd.Stdout, p.cmd.Stderr = &p.output, &p.output
-	require.NoError(t, p.cmd.Start())
-	p.exited = etcdtest.Go(p.cmd.Wait)
-	return p
-}
-
-// terminate sends SIGTERM and waits for the exit.
-func (p *process) terminate(t *testing.T) error {
-	require.NoError(t, p.cmd.Process.Signal(syscall.SIGTERM))
-	return p.exited.Wait(t)
-}
-
-func expireLeases(t *testing.T, server *etcdtest.Cluster) {
-	client := server.Client(t)
-	resp, err := client.Leases(t.Context())
-	require.NoError(t, err)
-	for _, lease := range resp.Leases {
-		_, _ = client.Revoke(t.Context(), lease.ID) // it may have expired meanwhile
-	}
-	requireNoLeases(t, server)
-}
-
-func requireNoLeases(t *testing.T, server *etcdtest.Cluster) {
-	t.Helper()
-	resp, err := server.Client(t).Leases(t.Context())
-	require.NoError(t, err)
-	require.Empty(t, resp.Leases)
 }

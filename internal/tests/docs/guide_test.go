@@ -79,16 +79,17 @@ func TestGuide(t *testing.T) {
 		require.Greater(t, seconds("within(", ", server.Shutdown)"), wait+work)
 	})
 
-	t.Run("its test passes, and so does one with faulty writes", func(t *testing.T) {
+	t.Run("its test passes, and so do ours", func(t *testing.T) {
 		out := run(t, dir, "go", "test", "-vet=off", "-ldflags=-s -w", "-v", ".")
-		require.Contains(t, out, "--- PASS: TestLostLock")
-		require.Contains(t, out, "--- PASS: TestFaultyWrites")
+		for _, test := range []string{"TestLostLock", "TestFaultyWrites", "TestAThousandOrders", "TestPausedHolder"} {
+			require.Contains(t, out, "--- PASS: "+test)
+		}
 	})
 
 	t.Run("its test fails if the work ignores the context of the lock", func(t *testing.T) {
 		careless := strings.Replace(service, "s.ship(ctx,", "s.ship(r.Context(),", 1)
 		require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(careless), 0o600))
-		cmd := exec.CommandContext(t.Context(), "go", "test", "-vet=off", "-ldflags=-s -w", ".")
+		cmd := exec.CommandContext(t.Context(), "go", "test", "-vet=off", "-ldflags=-s -w", "-run=TestLostLock", ".")
 		cmd.Dir = dir
 		out, err := cmd.CombinedOutput()
 		require.Error(t, err)

@@ -15,7 +15,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
-	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/tests/docs/writes"
 )
@@ -193,16 +192,6 @@ func TestBook_LateCommitDoesNotOverbook(t *testing.T) {
 
 		faults.Refuse()
 		require.Equal(t, rpctypes.ErrPermissionDenied, try("bob", "7"))
-	})
-}
-
-func TestBook_AThousandTimes(t *testing.T) {
-	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
-		client, _ := etcd.Client()
-		for i := range 1000 {
-			require.NoError(t, attempt(t, client, func(stm concurrency.STM) error { return book(stm, strconv.Itoa(i/4), strconv.Itoa(i)) }))
-		}
-		require.Len(t, etcdtest.Keys(t, client, "bookings/"), 1000)
 	})
 }
 
