@@ -18,7 +18,7 @@ import (
 )
 
 // A holder is suspended until its lease has expired, and continues at each point of its successor's work.
-func TestPausedHolder(t *testing.T) {
+func TestBank_PausedHolder(t *testing.T) {
 	db, url := startPostgres(t)
 	_, err := db.ExecContext(t.Context(), createTable)
 	require.NoError(t, err)
@@ -103,7 +103,7 @@ func TestUnfencedReadLosesADeposit(t *testing.T) {
 	require.NoError(t, os.WriteFile(overlay, list, 0o600))
 
 	out, err := exec.CommandContext(t.Context(), "go", "test", "-vet=off", "-ldflags=-s -w", "-tags=check", "-overlay", overlay,
-		"-run", "TestPausedHolder/writes_between").CombinedOutput()
+		"-run", "TestBank_PausedHolder/writes_between").CombinedOutput()
 	require.Error(t, err)
 	require.Contains(t, string(out), wrongBalance(20, 10))
 	require.Contains(t, string(out), wrongBalance(30, 20))

@@ -28,6 +28,12 @@ func newLimiter(t *testing.T, etcd *concurrencytest.Server, inFlight int) (limit
 	return limiter{client, locks, nil, "backend", inFlight, 20}, network
 }
 
+func get(h http.Handler) (status int) {
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
+	return w.Code
+}
+
 func TestLimiter_ReplicasShareTheLimit(t *testing.T) {
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		var now, served, refused atomic.Int64
@@ -119,18 +125,13 @@ func TestLimiter_FaultyWrites(t *testing.T) {
 		locks := concurrency.NewLocks(client)
 		defer service.Close(locks)
 		h := limiter{client, locks, nil, "backend", 1, 20}.limit(http.NotFoundHandler())
-		get := func() int {
-			w := httptest.NewRecorder()
-			h.ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
-			return w.Code
-		}
 		faults.DelayNext(time.Hour)
-		require.Equal(t, http.StatusServiceUnavailable, get())
-		require.Equal(t, http.StatusNotFound, get())
+		require.Equal(t, http.StatusServiceUnavailable, get(h))
+		require.Equal(t, http.StatusNotFound, get(h))
 		require.False(t, faults.Deliver(t), "the count was turned back")
 
 		faults.Refuse()
-		require.Equal(t, http.StatusServiceUnavailable, get())
+		require.Equal(t, http.StatusServiceUnavailable, get(h))
 		require.Equal(t, 3, faults.Count())
 	})
 }

@@ -39,7 +39,7 @@ func (s *fencedStore) Write(job string, token int64, result string) error {
 }
 
 // The first host loses its connection while it works, and writes its result after another host has done the job.
-func TestPool_LateWriteIsRejected(t *testing.T) {
+func TestPool_PausedHolder(t *testing.T) {
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		store := &fencedStore{tokens: map[string]int64{}, results: map[string]string{}}
 		ctx, cancel := context.WithCancel(t.Context())
