@@ -125,17 +125,18 @@ func (r *Run) mayHaveLostKeys(lease int64) bool {
 	return len(r.evicted[lease]) > 0 || r.revoked[lease].ordered != 0
 }
 
-// mayHaveLost reports whether an ownership had a reason to be lost so far: its session has ended, the operator has deleted its
-// key or revoked its lease, or the run can't tell.
-func (r *Run) mayHaveLost(o ownership) bool {
-	if o.session.Ctx().Err() != nil || !r.Plan.knowsKeys() {
+// takenAway reports whether, by a time, the operator had set about deleting the key of an ownership or revoking its lease,
+// or the run can't tell.
+func (r *Run) takenAway(o ownership, by time.Duration) bool {
+	if !r.Plan.knowsKeys() {
 		return true
 	}
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	hit := func(e eviction) bool { return e.token == o.Token && slices.Contains(o.names(), e.name) }
-	return r.revoked[o.Lease].ordered != 0 || slices.ContainsFunc(r.evicted[o.Lease], hit)
+	revoked := r.revoked[o.Lease].ordered
+	hit := func(e eviction) bool { return e.at <= by && e.token == o.Token && slices.Contains(o.names(), e.name) }
+	return revoked != 0 && revoked <= by || slices.ContainsFunc(r.evicted[o.Lease], hit)
 }
 
 // confirmsLoss reports whether the operator has revoked the lease, or since a time has deleted a key of it for one of the names.

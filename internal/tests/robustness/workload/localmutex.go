@@ -89,8 +89,9 @@ func (w *worker) takeLocal(ctx context.Context, s *session, name string, m *conc
 	}
 	o := hold(ctx, nil)
 	c.op, c.limit = "LocalMutex.Unlock", w.patience()
+	called := w.Now()
 	_ = w.call(ctx, c, m.Unlock)
-	w.checkReleased(c.op, o, owned)
+	w.checkReleased(c.op, o, owned, called)
 }
 
 // exclude checks that no other goroutine of the session holds the lock until end is called, not even after the lock was

@@ -40,7 +40,8 @@ func (s sessionWithContext) Ctx() context.Context { return s.ctx }
 
 func TestLossDuringARelease(t *testing.T) {
 	const name, token, lease = "lock", 7, 1
-	lost := contexts.Ended(concurrency.ErrKeyDeleted)
+	const called, later = time.Minute, time.Minute + time.Second
+	cause := concurrency.ErrKeyDeleted
 	unfounded := func(p Plan, trouble func(*Run, *session)) bool {
 		r := oneNode(p)
 		r.rec = history.NewRecorderSince(time.Now())
@@ -48,23 +49,34 @@ func TestLossDuringARelease(t *testing.T) {
 		trouble(r, s)
 
 		w := &worker{Node: r.Nodes[0]}
-		w.checkReleased("Unlock", ownership{Hold: history.Hold{Name: name, Token: token, Lease: lease}, session: s}, lost)
+		o := ownership{Hold: history.Hold{Name: name, Token: token, Lease: lease}, session: s}
+		w.checkReleased("Unlock", o, contexts.Ended(cause), called)
 		return len(r.violations) > 0
 	}
 	none := func(*Run, *session) {}
-	evicted := func(name string, token int64) func(*Run, *session) {
-		return func(r *Run, _ *session) { r.evicted = map[int64][]eviction{lease: {{name: name, token: token}}} }
+	evicted := func(name string, token int64, at time.Duration) func(*Run, *session) {
+		return func(r *Run, _ *session) { r.evicted = map[int64][]eviction{lease: {{name, token, at}}} }
 	}
-	revoked := func(r *Run, _ *session) { r.revoked = map[int64]revocation{lease: {ordered: time.Second}} }
-	expired := func(_ *Run, s *session) { s.Session = sessionWithContext{ctx: lost} }
+	revoked := func(at time.Duration) func(*Run, *session) {
+		return func(r *Run, _ *session) { r.revoked = map[int64]revocation{lease: {ordered: at}} }
+	}
+	expired := func(_ *Run, s *session) {
+		s.Session = sessionWithContext{ctx: contexts.Ended(concurrency.ErrSessionExpired)}
+	}
 	pauses := Plan{Pauses: true}
 
-	assert.False(t, unfounded(pauses, evicted(name, token)))
-	assert.False(t, unfounded(pauses, revoked))
-	assert.False(t, unfounded(pauses, expired))
+	assert.False(t, unfounded(pauses, evicted(name, token, called)))
+	assert.False(t, unfounded(pauses, revoked(called)))
 	assert.False(t, unfounded(Plan{Pauses: true, Restores: true}, none), "a restore may have taken the key")
 	assert.True(t, unfounded(pauses, none))
-	assert.True(t, unfounded(pauses, evicted(name, token-1)), "that was an earlier key")
-	assert.True(t, unfounded(pauses, evicted("other", token)), "that was another key of the same batch")
-	assert.True(t, unfounded(Plan{}, evicted(name, token)), "without pauses, the release ends the context at once")
+	assert.True(t, unfounded(pauses, evicted(name, token, later)))
+	assert.True(t, unfounded(pauses, revoked(later)))
+	assert.True(t, unfounded(pauses, evicted(name, token-1, called)), "that was an earlier key")
+	assert.True(t, unfounded(pauses, evicted("other", token, called)), "that was another key of the same batch")
+	assert.True(t, unfounded(Plan{}, evicted(name, token, called)), "without pauses, the release ends the context at once")
+	assert.True(t, unfounded(pauses, expired), "the end of the session has another cause")
+
+	cause = concurrency.ErrSessionExpired
+	assert.False(t, unfounded(pauses, expired))
+	assert.True(t, unfounded(pauses, none))
 }

@@ -136,8 +136,9 @@ func (w *worker) holdTurn(
 	}
 	o := w.owningTurn(s, name, t)
 	owned := w.hold(ctx, o)
+	called := w.Now()
 	err := w.callTurn(ctx, s, name, t, t.unlock, t.release)
-	w.checkReleased(t.unlock, o, owned)
+	w.checkReleased(t.unlock, o, owned, called)
 	w.checkRelease(t.unlock, o, err)
 	w.writeAfterRelease(ctx, o)
 	return err
