@@ -30,15 +30,16 @@ func Example() {
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
 		resp, err := client.Txn(ctx).If(held.IsOwner()).Then(clientv3.OpPut("status/42", "shipped")).Commit()
-		if err != nil {
-			return err
+		if err == nil && !resp.Succeeded {
+			return concurrency.ErrLockLost
 		}
-		fmt.Println("shipped:", resp.Succeeded)
-		return nil
+		return err
 	}
 	if err := locks.Do(context.Background(), concurrency.Name("orders", "42"), ship); err != nil {
-		fmt.Println(err)
+		log.Print(err) // the order may have been shipped, unless err matches ErrNotAcquired
+		return
 	}
+	fmt.Println("the order is shipped")
 
-	// Output: shipped: true
+	// Output: the order is shipped
 }
