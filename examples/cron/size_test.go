@@ -11,10 +11,12 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 // No run is skipped or repeated, although the leader changes after every hundredth.
 func TestCron_AThousandRuns(t *testing.T) {
+	testsize.Large(t)
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()

@@ -11,6 +11,7 @@ import (
 
 	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 // requireEachJobRunsOnce gives all schedulers the same 1,000 jobs, which are due at the same moment.
@@ -37,17 +38,19 @@ func requireEachJobRunsOnce(t *testing.T, schedulers ...gocron.Scheduler) {
 
 // In virtual time, load doesn't slow etcd down. TestLocker_LogsARunThatMayBeLost shows what happens if it does.
 func TestLocker_AThousandJobs(t *testing.T) {
+	testsize.Large(t)
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		first, _ := withLocker(t, etcd)
 		second, _ := withLocker(t, etcd)
 		requireEachJobRunsOnce(t, first, second)
 
 		admin, _ := etcd.Client()
-		require.Empty(t, etcdtest.Keys(t, admin, "locks/gocron/"))
+		require.Empty(t, etcdtest.Keys(t, admin, ""))
 	})
 }
 
 func TestElector_AThousandJobs(t *testing.T) {
+	testsize.Large(t)
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		first, _ := withElector(t, etcd)
 		second, _ := withElector(t, etcd)

@@ -11,10 +11,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/etcd/concurrency/concurrencytest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 // Two replicas get 500 requests in each of two seconds. They use up both limits, and exceed neither.
 func TestLimiter_AThousandRequests(t *testing.T) {
+	testsize.Large(t)
 	const inFlight, perSecond, burst = 10, 100, 500
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		var running, served atomic.Int64

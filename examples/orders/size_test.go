@@ -14,10 +14,12 @@ import (
 
 	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 // All orders get an item at the same moment, and none waits for another.
 func TestShop_AThousandOrders(t *testing.T) {
+	testsize.Large(t)
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		replicas := []replica{newReplica(t, etcd, 5*time.Second), newReplica(t, etcd, 5*time.Second)}
 		want := map[string]string{}
@@ -34,12 +36,13 @@ func TestShop_AThousandOrders(t *testing.T) {
 			stored[string(kv.Key)] = string(kv.Value)
 		}
 		require.Equal(t, want, stored)
-		etcdtest.WaitKeys(t, replicas[0].client, "locks/", 0)
+		etcdtest.WaitKeys(t, replicas[0].client, "", len(want)) // no lock is left
 	})
 }
 
 // One order gets more items at once than it can take in time. Callers who are told that it is busy try again.
 func TestShop_AThousandItems(t *testing.T) {
+	testsize.Large(t)
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		replicas := []replica{newReplica(t, etcd, 0), newReplica(t, etcd, 0)}
 		var items []string

@@ -14,9 +14,11 @@ import (
 	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/examples/internal/service"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 func TestPool_AThousandJobs(t *testing.T) {
+	testsize.Large(t)
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		admin, _ := etcd.Client()
 		want := map[string]string{}
@@ -48,7 +50,6 @@ func TestPool_AThousandJobs(t *testing.T) {
 
 		require.EqualValues(t, len(want), runs.Load())
 		require.Equal(t, want, store.results)
-		require.Empty(t, etcdtest.Keys(t, admin, jobPrefix))
-		require.Empty(t, etcdtest.Keys(t, admin, "locks/"))
+		require.Empty(t, etcdtest.Keys(t, admin, ""), "jobs or locks are left")
 	})
 }

@@ -1,4 +1,4 @@
-//go:build !race
+//go:build check
 
 package main
 
@@ -17,8 +17,7 @@ import (
 	"example.com/etcd/concurrency/concurrencytest"
 )
 
-// The number of shards is a constant, so the test runs itself in a build that has another. It is left out with the race
-// detector, where that build would have to compile etcd again.
+// The number of shards is a constant, so the test runs itself in a build that has another.
 func TestShards_AThousandShards(t *testing.T) {
 	if shards != 1000 {
 		rerunWithAThousandShards(t)
@@ -60,7 +59,7 @@ func rerunWithAThousandShards(t *testing.T) {
 	// If the overlay had no effect, each build would start another.
 	require.Empty(t, os.Getenv("SHARDS_RERUN"), "the overlay was not applied")
 	t.Setenv("SHARDS_RERUN", "1")
-	out, err := exec.CommandContext(t.Context(), "go", "test", "-vet=off", "-ldflags=-s -w", "-overlay", overlay,
+	out, err := exec.CommandContext(t.Context(), "go", "test", "-vet=off", "-ldflags=-s -w", "-tags=check", "-overlay", overlay,
 		"-v", "-run", t.Name()).CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	require.Contains(t, string(out), "--- PASS: "+t.Name())

@@ -18,7 +18,7 @@ import (
 )
 
 // worstMoments has the examples that work while they hold something. Each is paused just before its write, or, if it has
-// none, in its work.
+// none, in its work. ExampleLocks_shards is missing, because its work only waits; examples/shards has such a test.
 var worstMoments = []struct{ example, before string }{
 	{"Example", `fmt.Println("shipping`},
 	{"ExampleLocks_Do", `ctx, cancel := context.WithTimeout(ctx,`},
@@ -40,13 +40,15 @@ var worstMoments = []struct{ example, before string }{
 	{"ExampleElection_Campaign", `if err := election.Resign(`},
 	{"ExampleBarrier", `var workers `},
 	{"ExampleDoubleBarrier", `return barrier.Leave(`},
+	{"Example_failover", `ctx, cancel := context.WithTimeout(ctx,`},
 	{"Example_readme", `if err := mutex.Unlock(`},
 	{"Example_readme", `fmt.Println("shipping`},
 	{"Example_elections", `return nil`},
 }
 
 // TestExamples_PausedHolder stops the process of an example until a second one has come to the same point. The first
-// must then neither write nor take anything from its successor.
+// must then neither write nor take anything from its successor. If its work only prints, this shows no more than that its
+// late release does no harm.
 //
 // Its leases are revoked, which is quicker than their expiry, and worse: its clock doesn't tell it of the loss.
 func TestExamples_PausedHolder(t *testing.T) {
@@ -92,7 +94,13 @@ func withPauses(t *testing.T) variant {
 		examples.replace(t, moment.example, moment.before, fmt.Sprintf(`pause("%d"); %s`, i, moment.before))
 	}
 
-	// The former holder's own worker would wait at the successor's barrier, and keep its process from ending.
+	// After a pause, a write may be sent before its context ends. Here it always is, so only its guard can stop it.
+	for _, example := range []string{"ExampleLocks_Do", "ExampleMutex_Do", "ExampleRWMutex", "Example_failover"} {
+		examples.replace(t, example, `Txn(ctx)`, `Txn(context.WithoutCancel(ctx))`)
+	}
+	examples.replace(t, "ExampleRunLeader", `WithAbortContext(ctx)`, `WithAbortContext(context.WithoutCancel(ctx))`)
+
+	// Discard the worker. That of the former holder would wait at the successor's barrier, and keep its process from ending.
 	examples.replace(t, "ExampleBarrier", `workers.Go(`, `_ = (`)
 	examples.expect(t, "ExampleBarrier", "preparing\n")
 

@@ -4,6 +4,8 @@ package docs
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -95,6 +97,13 @@ var thousandItems = []struct {
 		`range 3`:             `range 1000`,
 	}, strings.Repeat("working\n", 1000)},
 
+	{"Example_failover", map[string]string{
+		`ship := `:    `for i := range 1000 { ship := `,
+		`"status/42"`: `fmt.Sprint("status/", i)`,
+		`"42"`:        `fmt.Sprint(i)`,
+		`// Output:`:  "}\n// Output:",
+	}, strings.Repeat("the order is shipped\n", 1000)},
+
 	{"Example_readme", map[string]string{
 		`10*time.Second`:                `time.Minute`,
 		`var owner string`:              `for i := 1; i <= 1000; i++ { seat := fmt.Sprint("seats/", i); var owner string`,
@@ -116,8 +125,8 @@ func countTo1000(format string) string {
 func TestExamples_AThousandItems(t *testing.T) {
 	examples := newVariant(t)
 	for _, row := range thousandItems {
-		for from, to := range row.edits {
-			examples.replace(t, row.example, from, to)
+		for _, from := range slices.Sorted(maps.Keys(row.edits)) {
+			examples.replace(t, row.example, from, row.edits[from])
 		}
 		examples.expect(t, row.example, row.output)
 	}

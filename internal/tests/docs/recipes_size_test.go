@@ -17,6 +17,7 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 func TestBook_AThousandTimes(t *testing.T) {
@@ -30,6 +31,7 @@ func TestBook_AThousandTimes(t *testing.T) {
 }
 
 func TestTake_AThousandItems(t *testing.T) {
+	testsize.Large(t)
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		client, _ := etcd.Client()
 		for i := range 1000 {
@@ -50,6 +52,7 @@ func TestTake_AThousandItems(t *testing.T) {
 }
 
 func TestTransferOnce_AThousandTransfers(t *testing.T) {
+	testsize.Large(t)
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		client, _ := etcd.Client()
 		for range 2 {
@@ -62,6 +65,7 @@ func TestTransferOnce_AThousandTransfers(t *testing.T) {
 }
 
 func TestUnderALock_AThousandTimes(t *testing.T) {
+	testsize.Large(t)
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		client, _ := etcd.Client()
 		locks := concurrency.NewLocks(client)
@@ -72,6 +76,7 @@ func TestUnderALock_AThousandTimes(t *testing.T) {
 }
 
 func TestGiveWay_AThousandTransactions(t *testing.T) {
+	testsize.Large(t)
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		client, _ := etcd.Client()
 		locks := concurrency.NewLocks(client)
@@ -93,6 +98,7 @@ func TestGiveWay_AThousandTransactions(t *testing.T) {
 }
 
 func TestDoWithPermit_AThousandOrders(t *testing.T) {
+	testsize.Large(t)
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		client, _ := etcd.Client()
 		locks := concurrency.NewLocks(client)
@@ -108,11 +114,12 @@ func TestDoWithPermit_AThousandOrders(t *testing.T) {
 
 		forAThousand(t, func(order string) error { return doWithPermit(t.Context(), locks, order, work) })
 		require.EqualValues(t, 1000, done.Load())
-		etcdtest.WaitKeys(t, client, "locks/", 0)
+		etcdtest.WaitKeys(t, client, "", 0)
 	})
 }
 
 func TestCheckpoint_AThousandTimes(t *testing.T) {
+	testsize.Large(t)
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
 		client, _ := etcd.Client()
 		require.NoError(t, concurrency.RunLeader(t.Context(), client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {

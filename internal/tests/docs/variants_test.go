@@ -15,19 +15,26 @@ import (
 // A variant is a copy of the examples that a test may edit before it builds them. It has the text of each file by its name.
 type variant map[string]string
 
-// newVariant returns the examples of the reference, and the programs of two pages as Example_readme and Example_elections.
+// newVariant returns the examples of the package, that of failover as Example_failover, and the programs of two pages as
+// Example_readme and Example_elections.
 func newVariant(t *testing.T) variant {
 	read := func(name string) string {
 		text, err := os.ReadFile(filepath.Join(root, name))
 		require.NoError(t, err)
 		return string(text)
 	}
-	return variant{
+	adopt := strings.NewReplacer("package failover_test", "package concurrency_test", "func Example(", "func Example_failover(")
+	v := variant{
 		"example_test.go":          read("example_test.go"),
 		"example_services_test.go": read("example_services_test.go"),
+		"failover_test.go":         adopt.Replace(read("failover/example_test.go")),
 		"readme_test.go":           asExample("Example_readme", read("README.md")),
 		"elections_test.go":        asExample("Example_elections", read("docs/elections.md")),
 	}
+
+	// A try gives etcd only a second, for which a busy machine may stall.
+	v.replace(t, "ExampleLocks_Acquire", "MaxWait(0)", "MaxWait(time.Minute)")
+	return v
 }
 
 // asExample turns the first program of a page into an example, and adds the other blocks to its end.
