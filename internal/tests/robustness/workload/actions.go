@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -215,8 +216,9 @@ func (r *Run) noteRevoked(lease int64, done bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	v := r.revoked[lease]
-	if v.ordered = r.Now(); done {
-		v.done = v.ordered
+	v.ordered = cmp.Or(v.ordered, r.Now())
+	if done {
+		v.done = r.Now()
 	}
 	r.revoked[lease] = v
 }

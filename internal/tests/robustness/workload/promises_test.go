@@ -44,7 +44,7 @@ func TestLossDuringARelease(t *testing.T) {
 	cause := concurrency.ErrKeyDeleted
 	unfounded := func(p Plan, trouble func(*Run, *session)) bool {
 		r := oneNode(p)
-		r.rec = history.NewRecorderSince(time.Now())
+		r.rec = history.NewRecorderSince(time.Now().Add(-later))
 		s := &session{Session: sessionWithContext{ctx: t.Context()}}
 		trouble(r, s)
 
@@ -58,7 +58,10 @@ func TestLossDuringARelease(t *testing.T) {
 		return func(r *Run, _ *session) { r.evicted = map[int64][]eviction{lease: {{name, token, at}}} }
 	}
 	revoked := func(at time.Duration) func(*Run, *session) {
-		return func(r *Run, _ *session) { r.revoked = map[int64]revocation{lease: {ordered: at}} }
+		return func(r *Run, _ *session) {
+			r.revoked = map[int64]revocation{lease: {ordered: at}}
+			r.noteRevoked(lease, true) // the response comes later
+		}
 	}
 	expired := func(_ *Run, s *session) {
 		s.Session = sessionWithContext{ctx: contexts.Ended(concurrency.ErrSessionExpired)}
