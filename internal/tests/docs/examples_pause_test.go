@@ -94,7 +94,7 @@ func withPauses(t *testing.T) variant {
 		examples.replace(t, moment.example, moment.before, fmt.Sprintf(`pause("%d"); %s`, i, moment.before))
 	}
 
-	// After a pause, a write may be sent before its context ends. Here it always is, so only its guard can stop it.
+	// After a pause, a write may be sent before its context ends. Here it ignores that end, so only its guard can stop it.
 	for _, example := range []string{"ExampleLocks_Do", "ExampleMutex_Do", "ExampleRWMutex", "Example_failover"} {
 		examples.replace(t, example, `Txn(ctx)`, `Txn(context.WithoutCancel(ctx))`)
 	}
