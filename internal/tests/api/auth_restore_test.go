@@ -1,0 +1,159 @@
+package api_test
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+)
+
+// A restoreTest has a client with a password, whose connection outlives a restore as it does behind a proxy.
+type restoreTest struct {
+	client *clientv3.Client
+	logins *atomic.Int64
+
+	tokens     sync.Map    // each that etcd has issued, and whether it is ahead of the restored log
+	overloaded atomic.Bool // only logins get a response
+}
+
+func runRestoreTest(t *testing.T, test func(t *testing.T, r *restoreTest)) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, admin, _ := remote(b)
+		require.NoError(t, etcdtest.EnableAuth(t.Context(), admin, "secret", nil))
+
+		r := new(restoreTest)
+		cfg := connectionTo(b, r.intercept)
+		cfg.Username, cfg.Password = "root", "secret"
+		r.client, r.logins = countingClient(t, cfg)
+		test(t, r)
+	})
+}
+
+// restore makes the server hold each request with a token that it has issued so far.
+func (r *restoreTest) restore() {
+	for token := range r.tokens.Range {
+		r.tokens.Store(token, true)
+	}
+}
+
+func (r *restoreTest) intercept(ctx context.Context, req any, _ *grpc.UnaryServerInfo, serve grpc.UnaryHandler) (any, error) {
+	if _, isLogin := req.(*pb.AuthenticateRequest); isLogin {
+		resp, err := serve(ctx, req)
+		if err == nil {
+			r.tokens.Store(resp.(*pb.AuthenticateResponse).Token, false)
+		}
+		return resp, err
+	}
+
+	for _, token := range metadata.ValueFromIncomingContext(ctx, rpctypes.TokenFieldNameGRPC) {
+		if ahead, _ := r.tokens.Load(token); ahead == true || r.overloaded.Load() {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+	}
+	return serve(ctx, req)
+}
+
+func TestRestoredToken_SessionsComeBack(t *testing.T) {
+	t.Parallel()
+	ttl := concurrency.WithTTL(shortTTL)
+	for name, call := range map[string]func(context.Context, *clientv3.Client) error{
+		"NewSession": func(ctx context.Context, c *clientv3.Client) error {
+			for ctx.Err() == nil {
+				if s, err := concurrency.NewSession(c, ttl); err == nil {
+					return s.Close()
+				}
+			}
+			return ctx.Err()
+		},
+		"Locks": func(ctx context.Context, c *clientv3.Client) error {
+			locks := concurrency.NewLocks(c, ttl)
+			defer locks.Close(ctx)
+			return locks.Do(ctx, "lock", noWork)
+		},
+		"RunLeader": func(ctx context.Context, c *clientv3.Client) error {
+			return concurrency.RunLeader(ctx, c, "leader", "", func(context.Context) error { return nil }, ttl)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runRestoreTest(t, func(t *testing.T, r *restoreTest) {
+				r.restore()
+				ctx, cancel := context.WithTimeout(t.Context(), 3*shortTTL*time.Second)
+				defer cancel()
+				require.NoError(t, call(ctx, r.client))
+			})
+		})
+	}
+}
+
+// RunLeader revokes a given lease before it opens another session.
+func TestRestoredToken_LeaderWithAGivenLeaseComesBack(t *testing.T) {
+	t.Parallel()
+	runRestoreTest(t, func(t *testing.T, r *restoreTest) {
+		ctx, cancel := context.WithTimeout(t.Context(), 3*shortTTL*time.Second)
+		defer cancel()
+		given, err := r.client.Grant(ctx, shortTTL)
+		require.NoError(t, err)
+
+		terms := 0
+		work := func(_ context.Context, e *concurrency.Election) error {
+			terms++
+			if terms > 1 {
+				return nil
+			}
+
+			time.Sleep(time.Second) // the streams open and log in
+			r.restore()
+			return e.Session().CloseContext(cancelled()) // ends the session and leaves its lease, as an outage does
+		}
+		require.NoError(t, concurrency.RunLeader(ctx, r.client, "leader", "", work, concurrency.WithLease(given.ID)))
+		require.Equal(t, 2, terms)
+	})
+}
+
+func TestRestoredToken_OverloadCostsOneLoginInEachTTL(t *testing.T) {
+	t.Parallel()
+	runRestoreTest(t, func(t *testing.T, r *restoreTest) {
+		r.logins.Store(0)
+		r.overloaded.Store(true)
+
+		const ttls = 3
+		var calls sync.WaitGroup
+		for began := time.Now(); time.Since(began) < ttls*shortTTL*time.Second; time.Sleep(700 * time.Millisecond) {
+			calls.Go(func() {
+				_, err := concurrency.NewSession(r.client, concurrency.WithTTL(shortTTL))
+				assert.ErrorIs(t, err, context.DeadlineExceeded)
+			})
+		}
+		calls.Wait()
+		require.EqualValues(t, ttls, r.logins.Load())
+	})
+}
+
+func TestRestoredToken_CallerThatGivesUpCostsNoLogin(t *testing.T) {
+	t.Parallel()
+	runRestoreTest(t, func(t *testing.T, r *restoreTest) {
+		r.logins.Store(0)
+		r.overloaded.Store(true)
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err := concurrency.NewSession(r.client, concurrency.WithContext(ctx))
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		etcdtest.Settle()
+		require.Zero(t, r.logins.Load())
+	})
+}
