@@ -25,6 +25,17 @@ func failWhenStopped(ctx context.Context) error {
 	return fail(ctx)
 }
 
+func failWithPanic(ctx context.Context) error { panic(fail(ctx)) }
+
+// recovering returns a function that calls leave, and returns the error with which that has panicked.
+func recovering(leave func(candidate)) func(candidate) error {
+	return func(c candidate) (err error) {
+		defer func() { err, _ = recover().(error) }()
+		leave(c)
+		return nil
+	}
+}
+
 // cancelAndFail returns work that stops its program because of an error.
 func cancelAndFail(c *candidate) func(context.Context) error {
 	ctx, cancel := context.WithCancel(c.ctx)
@@ -78,6 +89,7 @@ func TestTrace_CandidateThatHasLeft(t *testing.T) {
 		failed bool
 	}{
 		"RunLeader fails":      {func(c candidate) error { return c.run(fail) }, true},
+		"RunLeader panics":     {recovering(func(c candidate) { c.run(failWithPanic) }), true},
 		"RunLeader is refused": {func(c candidate) error { c.refuse(); return c.run(fail) }, true},
 		"RunLeader is stopped": {func(c candidate) error { return c.run(failWhenStopped) }, false},
 		"RunLeader is stopped after a loss": {func(c candidate) error {
@@ -88,6 +100,7 @@ func TestTrace_CandidateThatHasLeft(t *testing.T) {
 			})
 		}, false},
 		"Lead fails":          {func(c candidate) error { return c.election().Lead(c.ctx, "", fail) }, true},
+		"Lead panics":         {recovering(func(c candidate) { c.election().Lead(c.ctx, "", failWithPanic) }), true},
 		"Lead is stopped":     {func(c candidate) error { return c.election().Lead(c.ctx, "", failWhenStopped) }, false},
 		"Campaign is refused": {func(c candidate) error { c.refuse(); return c.election().Campaign(c.ctx, "") }, true},
 		"standby resigns": {func(c candidate) error {

@@ -70,6 +70,7 @@ func Run(ctx context.Context, config Config) (err error) {
 		defer stopReporting()
 	}
 
+	err = lock.ErrPanicked // unless run returns
 	return c.run(ctx)
 }
 
@@ -151,7 +152,7 @@ func (c *candidacy) round(ctx context.Context) (roundOutcome, error) {
 	c.sessions.revokePrevious(ctx, l)
 
 	e, work := c.NewElection(l)
-	err = e.Lead(ctx, c.Value, func(ctx context.Context) error {
+	err = e.Serve(ctx, c.Value, func(ctx context.Context) error {
 		c.serve(ctx, e, work, &t)
 		return nil // so that err is only about the leadership
 	})
@@ -204,7 +205,7 @@ func (c *candidacy) outcomeOfFailure(ctx context.Context, err error) roundOutcom
 	}
 }
 
-// traceEnd reports that RunLeader returns err, which is a failure unless the program has stopped it.
+// traceEnd reports that RunLeader ends with err, which is a failure unless the program has stopped it.
 func (c *candidacy) traceEnd(ctx context.Context, err error) {
 	if c.stopped(ctx) != nil && lock.Interrupted(err) {
 		err = nil
