@@ -135,11 +135,15 @@ func Write[R any](ctx context.Context, c *Client, send func(context.Context) (R,
 // It waits out a lost quorum here and not in a member. A member would end the wait with a timeout, which unlike a
 // refusal does not prove that nothing was applied.
 func Commit(ctx context.Context, c *Client, send func(context.Context) (*v3.TxnResponse, error)) (*v3.TxnResponse, error) {
+	isRetry := false
 	return write(ctx, c, commitLeaderSearch, func(ctx context.Context) (*v3.TxnResponse, error) {
 		// If the client or only its connection is closed, etcd's client would try a hundred times, and log each.
-		if c.Closed() || c.KnownClosed() {
+		// The first attempt is sent all the same, because a wrapper may have moved on to another connection.
+		if isRetry && (c.Closed() || c.KnownClosed()) {
 			return nil, context.Canceled
 		}
+
+		isRetry = true
 		return send(rawclient.WithoutResend(ctx))
 	})
 }

@@ -59,6 +59,26 @@ func TestClient_ReplacedInPlace(t *testing.T) {
 	})
 }
 
+func TestClient_ForwardsToOneThatIsReplaced(t *testing.T) {
+	t.Parallel()
+	inVirtualTime(t, func(t *testing.T) {
+		former, _ := countingClient(t, connectionConfig(t))
+		next := client(t)
+		forwarder := &struct{ clientv3.KV }{former}
+		c := &clientv3.Client{KV: forwarder, Lease: struct{ clientv3.Lease }{next}}
+		session(t, c) // keeps what the library knows about c
+
+		require.NoError(t, former.Close())
+		_, err := concurrency.NewSTM(c, func(stm concurrency.STM) error { stm.Get("x"); return nil })
+		require.ErrorContains(t, err, "connection is closing")
+
+		forwarder.KV = next
+		_, err = concurrency.NewSTM(c, write([]string{"x"}))
+		require.NoError(t, err)
+		require.Len(t, etcdtest.Keys(t, next, "x"), 1)
+	})
+}
+
 func TestClosedConnection_CallsFail(t *testing.T) {
 	t.Parallel()
 	for kind, build := range map[string]func(t *testing.T, owner *clientv3.Client) *clientv3.Client{
