@@ -19,5 +19,7 @@ func (r *Repeatable) Value(key any) any {
 	return r.Context.Value(key)
 }
 
+func (r *Repeatable) String() string { return Name(r.Context) }
+
 // IsRepeatable reports whether ctx is derived from a [Repeatable].
 func IsRepeatable(ctx context.Context) bool { return ctx.Value(repeatableKey{}) != nil }

@@ -9,6 +9,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	v3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+
+	"example.com/etcd/concurrency/internal/contexts"
 )
 
 // leaseAPI is what is behind one value of client.Lease. Finding that out is too slow to do for each request.
@@ -94,6 +96,8 @@ type fewRetries struct {
 	cancel context.CancelFunc
 	calls  atomic.Int32
 }
+
+func (c *fewRetries) String() string { return contexts.Name(c.Context) }
 
 func (c *fewRetries) Err() error {
 	if c.calls.Add(1) > 8 {

@@ -10,6 +10,7 @@ import (
 	v3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/metadata"
 
+	"example.com/etcd/concurrency/internal/contexts"
 	"example.com/etcd/concurrency/internal/rawclient"
 )
 
@@ -43,6 +44,8 @@ func (c *leaderContext) Value(key any) any {
 	return v3.WithRequireLeader(c.Context).Value(key)
 }
 
+func (c *leaderContext) String() string { return contexts.Name(c.Context) }
+
 // leaderKey finds the leaderContext among the parents of a context.
 type leaderKey struct{}
 
@@ -58,6 +61,8 @@ func (c anyMemberContext) Value(key any) any {
 	}
 	return c.Context.Value(key)
 }
+
+func (c anyMemberContext) String() string { return contexts.Name(c.Context) }
 
 // These say how long a request looks for a member that has a leader, before it waits in one that has none.
 const (
