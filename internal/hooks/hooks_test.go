@@ -61,6 +61,7 @@ func TestSlowHookDropsEvents(t *testing.T) {
 		}
 		time.Sleep(hookTimeout)
 		trace.Renewed(time.Now(), time.Now())
+		trace.Call(func() { events = append(events, "called") })
 		after := trace.Requested(Event{})
 		before.Acquired(trace, 0)
 		after.Acquired(trace, 0)

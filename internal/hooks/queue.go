@@ -77,11 +77,8 @@ func (q *hookQueue) run(c *Pending) {
 }
 
 // await waits until the hook has returned, and continues its panic. It gives up when the hook that
-// is running has taken hookTimeout. A nil event is not waited for.
+// is running has taken hookTimeout.
 func (q *hookQueue) await(c *Pending) {
-	if c == nil {
-		return
-	}
 	q.mu.Lock()
 	timeout := time.NewTimer(time.Until(q.begun.Add(hookTimeout)))
 	q.mu.Unlock()
@@ -98,8 +95,13 @@ func (q *hookQueue) await(c *Pending) {
 	}
 }
 
-// call calls the hook of an event that belongs to a call, and waits for it.
-func (q *hookQueue) call(hook func()) { q.await(q.enqueue(Pending{hook: hook, awaited: true})) }
+// call calls the hook of an event that belongs to a call, and waits for it, unless the event is dropped.
+func (q *hookQueue) call(hook func()) {
+	c := q.enqueue(Pending{hook: hook, awaited: true})
+	if c != nil {
+		q.await(c)
+	}
+}
 
 // flush returns when the hooks of all events so far have returned.
 func (q *hookQueue) flush() {

@@ -82,6 +82,8 @@ func (s *tokenStream) SendMsg(m any) error {
 	return s.ClientStream.SendMsg(m)
 }
 
+// CloseSend ends the pings, because a [grpc.ClientStream] allows no SendMsg during or after it. etcd's client never calls
+// it, but a program with a gRPC stream of its own may.
 func (s *tokenStream) CloseSend() error {
 	s.sending.Lock()
 	defer s.sending.Unlock()

@@ -36,9 +36,6 @@ var noBackendErrors = []error{
 // HTTPStatus returns the status with which an HTTP server, such as a gateway, has responded in place of
 // etcd. It returns 0 for any other error. gRPC reports the status only in the text.
 func HTTPStatus(err error) (code int) {
-	if err == nil {
-		return 0
-	}
 	text := err.Error()
 	if _, rest, ok := strings.Cut(text, "unexpected HTTP status code received from server: "); ok {
 		_, _ = fmt.Sscanf(rest, "%d", &code)

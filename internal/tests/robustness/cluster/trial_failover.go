@@ -193,7 +193,7 @@ func (t *failoverTrial) read() {
 		_, err := t.busy.Client().Get(ctx, t.prefix)
 
 		// No member is better than another during an election, so a gateway can use up the retries of etcd's client.
-		retriesUsedUp := rawclient.HTTPStatus(err) != 0 && t.leaderless.Load() > before
+		retriesUsedUp := err != nil && rawclient.HTTPStatus(err) != 0 && t.leaderless.Load() > before
 		if retriesUsedUp || t.loginMetElection(err) {
 			return errExcused
 		}
