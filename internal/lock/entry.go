@@ -155,7 +155,7 @@ func (e *Entry) Release(ctx context.Context, next *Entry) (loss, err error) {
 	}
 
 	if d.outcome == keyWasGone || d.outcome == leaseWasLost && e.lossCause() == lease.ErrLeaseGone {
-		ctx, cancel := context.WithTimeout(ctx, CleanupWait)
+		ctx, cancel := contexts.WithTimeout(ctx, CleanupWait)
 		defer cancel()
 		return e.verifiedLossCause(ctx), nil
 	}

@@ -1,0 +1,34 @@
+package contexts
+
+import (
+	"context"
+	"time"
+)
+
+// Some programs detach a context by hand, and forget its Deadline method. Such a context outlives its deadline, which
+// has two effects: gRPC refuses to send each request with it, and [context.WithTimeout] starts no timer on it.
+
+// WithoutPastDeadline returns a context that ends with ctx, but has no deadline if that of ctx has passed.
+// It makes no difference to an ordinary context, which has ended by then or is about to.
+func WithoutPastDeadline(ctx context.Context) context.Context {
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= 0 {
+		return withoutDeadline{ctx}
+	}
+	return ctx
+}
+
+type withoutDeadline struct{ context.Context }
+
+func (withoutDeadline) Deadline() (deadline time.Time, ok bool) { return time.Time{}, false }
+
+func (c withoutDeadline) String() string { return Name(c.Context) }
+
+// WithDeadline is [context.WithDeadline] for a context of the program, which may have outlived its own deadline.
+func WithDeadline(ctx context.Context, deadline time.Time) (context.Context, context.CancelFunc) {
+	return context.WithDeadline(WithoutPastDeadline(ctx), deadline)
+}
+
+// WithTimeout is [WithDeadline] with a timeout.
+func WithTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	return WithDeadline(ctx, time.Now().Add(timeout))
+}
