@@ -20,25 +20,31 @@ const (
 
 var errFenced = errors.New("a later holder has the account")
 
-func updateBalance(ctx context.Context, db *sql.DB, account string, token int64, change func(int64) (int64, error)) error {
-	var balance int64
-	err := db.QueryRowContext(ctx, readBalance, account, token).Scan(&balance)
+// An account is a row, together with the token of its lock.
+type account struct {
+	id    string
+	token int64
+}
+
+func (a account) read(ctx context.Context, db *sql.DB) (balance int64, err error) {
+	err = db.QueryRowContext(ctx, readBalance, a.id, a.token).Scan(&balance)
 	if errors.Is(err, sql.ErrNoRows) {
-		return errFenced
+		return 0, errFenced
 	}
-	if err != nil {
-		return err
-	}
+	return balance, err
+}
 
-	balance, err = change(balance) // may be slow
-	if err != nil {
-		return err
-	}
+// An executor is a *sql.DB or a *sql.Tx.
+type executor interface {
+	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
+}
 
-	result, err := db.ExecContext(ctx, writeBalance, account, token, balance)
+func (a account) write(ctx context.Context, db executor, balance int64) error {
+	result, err := db.ExecContext(ctx, writeBalance, a.id, a.token, balance)
 	if err != nil {
 		return err // the write may have been applied
 	}
+
 	rows, err := result.RowsAffected()
 	if err == nil && rows == 0 {
 		return errFenced

@@ -19,9 +19,7 @@ import (
 
 // A holder is suspended until its lease has expired, and continues at each point of its successor's work.
 func TestBank_PausedHolder(t *testing.T) {
-	db, url := startPostgres(t)
-	_, err := db.ExecContext(t.Context(), createTable)
-	require.NoError(t, err)
+	db, url := startBank(t)
 	etcd := etcdtest.New(t)
 	client := etcd.Client(t)
 
@@ -66,7 +64,7 @@ func TestBank_PausedHolder(t *testing.T) {
 				var deposited, balance int
 				for _, h := range holders {
 					if h.state == accepted {
-						deposited += amount
+						deposited += depositAmount
 					}
 				}
 				require.NoError(t, db.QueryRowContext(t.Context(), "SELECT balance FROM accounts WHERE id = $1", account).Scan(&balance))

@@ -84,3 +84,27 @@ func nobody(t *testing.T) *syscall.Credential {
 	require.NoError(t, err)
 	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}
 }
+
+// startBank is [startPostgres] with the table of the accounts.
+func startBank(t *testing.T) (db *sql.DB, url string) {
+	db, url = startPostgres(t)
+	_, err := db.ExecContext(t.Context(), createTable)
+	require.NoError(t, err)
+	return db, url
+}
+
+// openAccounts creates accounts with the same balance.
+func openAccounts(t *testing.T, db *sql.DB, balance int, ids ...string) {
+	for _, id := range ids {
+		_, err := db.ExecContext(t.Context(), "INSERT INTO accounts VALUES ($1, 0, $2)", id, balance)
+		require.NoError(t, err)
+	}
+}
+
+func balances(t *testing.T, db *sql.DB, ids ...string) []int {
+	all := make([]int, len(ids))
+	for i, id := range ids {
+		require.NoError(t, db.QueryRowContext(t.Context(), "SELECT balance FROM accounts WHERE id = $1", id).Scan(&all[i]))
+	}
+	return all
+}

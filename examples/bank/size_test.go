@@ -20,16 +20,14 @@ import (
 // Two replicas get all deposits at once. The fraud check takes real time, so they go to many accounts.
 func TestBank_AThousandDeposits(t *testing.T) {
 	const accounts, depositsEach = 100, 10
-	db, _ := startPostgres(t)
+	db, _ := startBank(t)
 	db.SetMaxOpenConns(10)
 	db.SetMaxIdleConns(10)
-	_, err := db.ExecContext(t.Context(), createTable)
-	require.NoError(t, err)
 
 	etcd := etcdtest.New(t)
 	var replicas [2]bank
 	for i := range replicas {
-		replicas[i] = bank{db, concurrency.NewLocks(etcd.Client(t))}
+		replicas[i] = bank{db, concurrency.NewLocks(etcd.Client(t)), checkForFraud}
 		defer service.Close(replicas[i].locks)
 	}
 

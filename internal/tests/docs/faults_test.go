@@ -97,7 +97,7 @@ func TestElectionProgram_ResignsOnSIGTERM(t *testing.T) {
 	require.NoError(t, err)
 	server := etcdtest.New(t)
 	text := strings.NewReplacer(address, server.Endpoint(0), "return nil", "<-ctx.Done(); return nil").
-		Replace(string(program.FindSubmatch(page)[1]))
+		Replace(string(goBlock.FindSubmatch(page)[1]))
 	dir := newModule(t, "main.go", text)
 	run(t, dir, "go", "build", "-mod=mod", "-ldflags=-s -w", "-o", "try.exe", ".")
 	p := startProcess(t, filepath.Join(dir, "try.exe"))

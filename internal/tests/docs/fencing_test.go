@@ -3,9 +3,7 @@
 package docs
 
 import (
-	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -15,14 +13,7 @@ import (
 // TestFencingTest_FailsWithoutTheGuard takes the guard out of the test in docs/testing.md. TestPrograms runs that test
 // as it stands.
 func TestFencingTest_FailsWithoutTheGuard(t *testing.T) {
-	page, err := os.ReadFile(filepath.Join(root, "docs", "testing.md"))
-	require.NoError(t, err)
-	var test string
-	for _, match := range program.FindAllStringSubmatch(string(page), -1) {
-		if strings.Contains(match[1], "func TestFencing(") {
-			test = match[1]
-		}
-	}
+	test := blockWith(t, "testing.md", "func TestFencing(")
 	const guard = ".If(held.IsOwner())"
 	require.Contains(t, test, guard)
 

@@ -102,7 +102,7 @@ func guideFiles(t *testing.T) (service, test string) {
 	page, err := os.ReadFile(guide)
 	require.NoError(t, err)
 	var blocks []string
-	for _, match := range program.FindAllSubmatch(page, -1) {
+	for _, match := range goBlock.FindAllSubmatch(page, -1) {
 		blocks = append(blocks, string(match[1]))
 	}
 	require.Len(t, blocks, bytes.Count(page, []byte("```go\n")))

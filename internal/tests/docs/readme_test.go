@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -25,10 +26,14 @@ const (
 	address = "localhost:2379"
 )
 
-// program matches a program of a page, and the output that the page shows.
-var program = regexp.MustCompile("(?ms)^```go\n(.*?)^```\n(?:\nIt prints\n\n((?:    .*?\n)+))?")
-
 var packageClause = regexp.MustCompile(`(?m)^package `)
+
+// programs returns the blocks of a page that have a package clause or an output. The others are recipes and fragments.
+func programs(page string) [][]string {
+	return slices.DeleteFunc(goBlock.FindAllStringSubmatch(page, -1), func(block []string) bool {
+		return !packageClause.MatchString(block[1]) && block[2] == ""
+	})
+}
 
 // TestPrograms pastes each program of README.md and docs/ into a new module. A program has to end by itself, without an
 // error, and print what the page shows. A program that is a test has to pass. A block without a package clause is added to
@@ -42,15 +47,15 @@ func TestPrograms(t *testing.T) {
 		}
 		text, err := os.ReadFile(page)
 		require.NoError(t, err)
-		all := program.FindAllSubmatch(text, -1)
-		require.Len(t, all, bytes.Count(text, []byte("```go\n")), "%s has a block that this test does not understand", page)
+		require.Len(t, goBlock.FindAll(text, -1), bytes.Count(text, []byte("```go\n")), "%s has a block that this test does not understand", page)
+		all := programs(string(text))
 		for _, match := range all {
 			t.Run(filepath.Base(page), func(t *testing.T) {
 				t.Parallel()
-				source, prints := string(match[1]), string(match[2])
+				source, prints := match[1], match[2]
 				if !packageClause.MatchString(source) {
-					source = strings.TrimSuffix(string(all[0][1]), "}\n") + source + "}\n"
-					prints = string(all[0][2]) + prints
+					source = strings.TrimSuffix(all[0][1], "}\n") + source + "}\n"
+					prints = all[0][2] + prints
 				}
 				try(t, source, regexp.MustCompile(`(?m)^    `).ReplaceAllString(prints, ""))
 			})

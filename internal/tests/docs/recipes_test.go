@@ -2,7 +2,6 @@ package docs
 
 import (
 	"os"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -17,44 +16,26 @@ func TestRecipes_AreOnThePages(t *testing.T) {
 		{"checkpoint", "checkpoint_test.go", "elections.md"},
 		{"doWithPermit", "permit_test.go", "locks.md"},
 		{"secureClient", "client_test.go", "operations.md"},
-		{`\(b bank\) deposit`, root + "/examples/bank/main.go", "guide.md"},
 		{"lead", "elections_test.go", "elections.md"},
 	} {
 		source, err := os.ReadFile(r.file)
 		require.NoError(t, err)
-		page, err := os.ReadFile(filepath.Join(root, "docs", r.page))
-		require.NoError(t, err)
 		code := regexp.MustCompile(`(?ms)^func ` + r.function + `\(.*?^}$`).Find(source)
-		require.NotEmpty(t, code)
-		require.Contains(t, string(page), indented(string(code)))
+		requireOnPage(t, r.page, string(code))
 	}
 }
 
 // make fencing runs this code on PostgreSQL.
-func TestGuide_HasTheSQLOfTheExample(t *testing.T) {
-	source, err := os.ReadFile(filepath.Join(root, "examples", "bank", "accounts.go"))
-	require.NoError(t, err)
-	page, err := os.ReadFile(filepath.Join(root, "docs", "guide.md"))
-	require.NoError(t, err)
-
-	_, afterImports, _ := strings.Cut(string(source), "\n)\n")
-	require.Contains(t, afterImports, "UPDATE accounts")
-	require.Contains(t, string(page), indented(afterImports))
+func TestFencing_HasTheCodeOfTheExample(t *testing.T) {
+	for _, file := range []string{"accounts.go", "bank.go", "transfer.go"} {
+		_, afterImports, _ := strings.Cut(readFile(t, "examples/bank/"+file), "\n)\n\n")
+		requireOnPage(t, "fencing.md", afterImports)
+	}
 }
 
 func TestTransactions_HasTheTransferOfTheExample(t *testing.T) {
-	source, err := os.ReadFile(filepath.Join(root, "example_test.go"))
-	require.NoError(t, err)
-	page, err := os.ReadFile(filepath.Join(root, "docs", "transactions.md"))
-	require.NoError(t, err)
-
-	_, example, _ := strings.Cut(string(source), "func ExampleNewSTM()")
+	_, example, _ := strings.Cut(readFile(t, "example_test.go"), "func ExampleNewSTM()")
 	code := regexp.MustCompile(`(?ms)^\ttransfer := func\(.*?^\t}$`).FindString(example)
 	require.Contains(t, code, "NewSTM")
-	require.Contains(t, string(page), strings.ReplaceAll(code, "\t", "    "))
-}
-
-// indented returns code as the pages show it.
-func indented(code string) string {
-	return regexp.MustCompile(`(?m)^.`).ReplaceAllString(strings.ReplaceAll(code, "\t", "    "), "    $0")
+	requireOnPage(t, "transactions.md", outdent(code))
 }

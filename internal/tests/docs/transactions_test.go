@@ -6,7 +6,6 @@ import (
 	"os"
 	"regexp"
 	"strconv"
-	"strings"
 	"testing"
 	"time"
 
@@ -103,12 +102,10 @@ func attempt(t *testing.T, client *clientv3.Client, apply func(concurrency.STM) 
 func TestTransactionRecipes_AreOnThePage(t *testing.T) {
 	source, err := os.ReadFile("transactions_test.go")
 	require.NoError(t, err)
-	page, err := os.ReadFile("../../../docs/transactions.md")
-	require.NoError(t, err)
 	recipes := regexp.MustCompile(`(?ms)^\t// recipe\n(.*?)^\t// end$`).FindAllSubmatch(source, -1)
 	require.NotEmpty(t, recipes)
 	for _, recipe := range recipes {
-		require.Contains(t, string(page), strings.ReplaceAll(string(recipe[1]), "\t", "    "))
+		requireOnPage(t, "transactions.md", outdent(string(recipe[1])))
 	}
 }
 

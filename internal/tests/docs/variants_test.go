@@ -18,18 +18,13 @@ type variant map[string]string
 // newVariant returns the examples of the package, that of failover as Example_failover, and the programs of two pages as
 // Example_readme and Example_elections.
 func newVariant(t *testing.T) variant {
-	read := func(name string) string {
-		text, err := os.ReadFile(filepath.Join(root, name))
-		require.NoError(t, err)
-		return string(text)
-	}
 	adopt := strings.NewReplacer("package failover_test", "package concurrency_test", "func Example(", "func Example_failover(")
 	v := variant{
-		"example_test.go":          read("example_test.go"),
-		"example_services_test.go": read("example_services_test.go"),
-		"failover_test.go":         adopt.Replace(read("failover/example_test.go")),
-		"readme_test.go":           asExample("Example_readme", read("README.md")),
-		"elections_test.go":        asExample("Example_elections", read("docs/elections.md")),
+		"example_test.go":          readFile(t, "example_test.go"),
+		"example_services_test.go": readFile(t, "example_services_test.go"),
+		"failover_test.go":         adopt.Replace(readFile(t, "failover/example_test.go")),
+		"readme_test.go":           asExample("Example_readme", readFile(t, "README.md")),
+		"elections_test.go":        asExample("Example_elections", readFile(t, "docs/elections.md")),
 	}
 
 	// A try gives etcd only a second, for which a busy machine may stall.
@@ -39,7 +34,7 @@ func newVariant(t *testing.T) variant {
 
 // asExample turns the first program of a page into an example, and adds the other blocks to its end.
 func asExample(name, page string) string {
-	blocks := program.FindAllStringSubmatch(page, -1)
+	blocks := programs(page)
 	code := []string{strings.TrimSuffix(blocks[0][1], "}\n")}
 	prints := []string{blocks[0][2]}
 	for _, block := range blocks[1:] {
