@@ -25,6 +25,9 @@ var edits = []edit{
 	// protobuf asks where the program is, and the length of that path would shift all later allocations.
 	{"os/executable.go", "return executable()", "return Args[0], nil"},
 
+	// etcd's package embed reads the routing table when the process starts, and would allocate for each route of the machine.
+	after("syscall/netlink_linux.go", "func NetlinkRIB(proto, family int) ([]byte, error) {\n", "\treturn nil, EPERM\n"),
+
 	// Virtual time moves while goroutines wait for a mutex, because its holder may wait for the network, or pause.
 	after("runtime/runtime2.go", "var isIdleInSynctest = [len(waitReasonStrings)]bool{\n",
 		"\twaitReasonSyncMutexLock: true, waitReasonSyncRWMutexLock: true, waitReasonSyncRWMutexRLock: true,\n"),
