@@ -16,6 +16,18 @@ type Goroutine struct {
 
 func (g Goroutine) String() string { return g.Header + "\n" + g.Frames }
 
+// ID returns the number of the goroutine.
+func (g Goroutine) ID() string {
+	id, _, _ := strings.Cut(strings.TrimPrefix(g.Header, "goroutine "), " ")
+	return id
+}
+
+// OwnID returns the [Goroutine.ID] of the caller.
+func OwnID() string {
+	header := make([]byte, 32)
+	return Goroutine{Header: string(header[:runtime.Stack(header, false)])}.ID()
+}
+
 // Module is the path of the library's module.
 var Module, _, _ = strings.Cut(reflect.TypeFor[Goroutine]().PkgPath(), "/internal/")
 
