@@ -196,7 +196,7 @@ type Txn struct {
 	Unknown bool              `json:"unknown,omitempty"` // it may have been committed
 	Rev     int64             `json:"rev,omitempty"`     // of its answer, 0: there was none
 
-	Snapshot int64 `json:"snapshot,omitempty"` // it has read no later revision; 0: unknown, or it has read nothing
+	Snapshot int64 `json:"snapshot,omitempty"` // its first read was of no later revision; 0: unknown, or it has read nothing
 }
 
 // Commit is a change of a register. No value is written twice, except for "", which is a deletion.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency/internal/tests/library"
 )
@@ -185,8 +186,12 @@ func (w *worker) awaitChange(ctx context.Context) {
 			if !Pause(ctx, delay) {
 				return
 			}
+			puts := []clientv3.Op{clientv3.OpPut(key, value)}
+			if several && another != key { // each of two watches may then report half of the change
+				puts = append(puts, clientv3.OpPut(another, value))
+			}
 			limited, cancel := context.WithTimeout(ctx, 5*time.Second)
-			_, err := w.client.Put(limited, key, value)
+			_, err := w.client.Txn(limited).Then(puts...).Commit()
 			cancel()
 			if err == nil && !calm {
 				return

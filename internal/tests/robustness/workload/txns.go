@@ -145,12 +145,13 @@ func (w *worker) transactAs(ctx context.Context, c call, level int, f func(a *at
 			made++
 			last = w.newAttempt(s)
 			if made == 1 { // later attempts are quick, or they might conflict for ever
-				last.ponder = func() { Pause(ctx, pondering) }
+				last.ponder = func() {
+					w.noteSnapshot(last) // now, so that what others write meanwhile is known to be later
+					Pause(ctx, pondering)
+				}
 			}
 			f(last)
-			if w.Plan.knowsKeys() && len(last.reads) > 0 {
-				last.snapshot = w.audit.seen()
-			}
+			w.noteSnapshot(last)
 			return failure
 		}, library.TxnOptions{Ctx: ctx, Level: level, Prefetch: prefetch, Guards: guards, Attempts: allowed})
 		return err
@@ -174,6 +175,13 @@ func (w *worker) transactAs(ctx context.Context, c call, level int, f func(a *at
 	default:
 		w.deny(last.writes, err)
 		abandon()
+	}
+}
+
+// noteSnapshot records the latest revision that the first read of an attempt can have had.
+func (w *worker) noteSnapshot(a *attempt) {
+	if a.snapshot == 0 && len(a.reads) > 0 && w.Plan.knowsKeys() {
+		a.snapshot = w.audit.seen()
 	}
 }
 
