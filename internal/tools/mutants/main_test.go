@@ -93,7 +93,28 @@ func TestDetect(t *testing.T) {
 	changed, err := overlay([]mutant{m})
 	require.NoError(t, err)
 	require.NoError(t, build(t.Context(), dir, []mutant{m}, changed))
-	require.NoError(t, m.detect(t.Context(), dir, m.detectors[0]))
-	other := detector{"test", "internal/tools/mutants TestParseRefuses"}
-	require.ErrorContains(t, m.detect(t.Context(), dir, other), "not noticed")
+	detect := func(test string) error {
+		m.detectors = []detector{{"test", "internal/tools/mutants " + test}}
+		return newPrograms(t.Context(), dir, []mutant{m}).detect(t.Context(), m.name, m.detectors[0])
+	}
+	require.NoError(t, detect("TestApply"))
+	require.ErrorContains(t, detect("TestParseRefuses"), "not noticed")
+
+	t.Setenv("GOTMPDIR", filepath.Join(dir, "missing")) // TestApply needs a temporary folder
+	require.ErrorContains(t, detect("TestApply"), "fails without a mutant")
+}
+
+func TestMutantNeedsATestThatMakeTestRuns(t *testing.T) {
+	dir := t.TempDir()
+	for name, text := range map[string]string{
+		"door_test.go": "package house\nfunc TestEnter() {}\n",
+		"roof_test.go": "//go:build check\n\npackage house\nfunc TestRoof() {}\n",
+	} {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+	}
+	check := func(d detector) error { return mutant{detectors: []detector{d}}.testsExist() }
+
+	require.NoError(t, check(detector{"test", dir + " TestEnter"}))
+	require.ErrorContains(t, check(detector{"test", dir + " TestRoof"}), "no test that make test runs")
+	require.ErrorContains(t, check(detector{"world", "any"}), "names no test")
 }
