@@ -41,6 +41,8 @@ type release struct {
 	Packages []string                               // the folders of its packages beside the root; their tests count as contract tests
 	Accepted []struct{ Difference, Because string } // incompatible changes of the API
 
+	NewKeyFormat int // the version of docs/formats.md, if this release is the first to name it
+
 	Contract  string       // the folder of the contract tests
 	Corrected []correction // the contract tests that pin a wrong result
 	Adapted   []adaptation // what their helpers assume about the package, although no program can rely on it
@@ -64,8 +66,24 @@ func load(t *testing.T) (root string, releases []release) {
 	return root, releases
 }
 
+var quick = flag.Bool("quick", false, "check only the oldest release, the first of each key format, and the latest two")
+
+// landmarks returns the releases for -quick.
+func landmarks(all []release) (some []release) {
+	for i, r := range all {
+		if i == 0 || r.NewKeyFormat != 0 || i >= len(all)-2 {
+			some = append(some, r)
+		}
+	}
+	return some
+}
+
 func TestReleased(t *testing.T) {
 	root, releases := load(t)
+	if *quick {
+		releases = landmarks(releases)
+	}
+
 	server := etcdtest.New(t)
 	build := filepath.Join(root, ".build/released") // a fixed path, so that the build cache applies
 	require.NoError(t, os.MkdirAll(build, 0o700))
