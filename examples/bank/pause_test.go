@@ -3,17 +3,13 @@
 package main
 
 import (
-	"encoding/json"
 	"fmt"
-	"os"
-	"os/exec"
-	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/examples/internal/edited"
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
@@ -82,27 +78,13 @@ func wrongBalance(deposited, balance int) string {
 
 // The same test has to fail if only the write carries the token.
 func TestUnfencedReadLosesADeposit(t *testing.T) {
-	path, err := filepath.Abs("accounts.go")
-	require.NoError(t, err)
-	source, err := os.ReadFile(path)
-	require.NoError(t, err)
-	unfenced := strings.NewReplacer(
+	out, err := edited.Test(t, "TestBank_PausedHolder/writes_between", "accounts.go", map[string]string{
 		// The driver refuses an argument that the statement doesn't mention.
-		readBalance, `SELECT coalesce(max(balance), 0) FROM accounts WHERE id = $1 AND $2::bigint IS NOT NULL`,
-		writeBalance, `INSERT INTO accounts (id, token, balance) VALUES ($1, $2, $3)
+		readBalance: `SELECT coalesce(max(balance), 0) FROM accounts WHERE id = $1 AND $2::bigint IS NOT NULL`,
+		writeBalance: `INSERT INTO accounts (id, token, balance) VALUES ($1, $2, $3)
 			ON CONFLICT (id) DO UPDATE SET token = $2, balance = $3 WHERE accounts.token <= $2`,
-	).Replace(string(source))
-
-	dir := t.TempDir()
-	changed, overlay := filepath.Join(dir, "accounts.go"), filepath.Join(dir, "overlay.json")
-	require.NoError(t, os.WriteFile(changed, []byte(unfenced), 0o600))
-	list, err := json.Marshal(map[string]map[string]string{"Replace": {path: changed}})
-	require.NoError(t, err)
-	require.NoError(t, os.WriteFile(overlay, list, 0o600))
-
-	out, err := exec.CommandContext(t.Context(), "go", "test", "-vet=off", "-ldflags=-s -w", "-tags=check", "-overlay", overlay,
-		"-run", "TestBank_PausedHolder/writes_between").CombinedOutput()
+	})
 	require.Error(t, err)
-	require.Contains(t, string(out), wrongBalance(20, 10))
-	require.Contains(t, string(out), wrongBalance(30, 20))
+	require.Contains(t, out, wrongBalance(20, 10))
+	require.Contains(t, out, wrongBalance(30, 20))
 }

@@ -13,15 +13,12 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/examples/internal/service"
 	"example.com/etcd/concurrency/internal/etcdtest"
-	"example.com/etcd/concurrency/internal/etcdtest/virtual"
-	"example.com/etcd/concurrency/internal/rawclient"
 	"example.com/etcd/concurrency/internal/tests/docs/writes"
 )
 
 // A holder has read the order, and is paused when its context can no longer keep the write from being sent.
 func TestShop_PausedHolder(t *testing.T) {
-	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t := b.T()
+	writes.RunScene(t, "orders/", func(t *testing.T, s writes.Scene) {
 		var tokens []int64
 		open := func(client *clientv3.Client, pause func()) replica {
 			locks := concurrency.NewLocks(client, concurrency.WithTTL(10))
@@ -32,23 +29,20 @@ func TestShop_PausedHolder(t *testing.T) {
 				return nil
 			}}}
 		}
-		faults := writes.Below("orders/")
-		client, network := b.Client("paused", rawclient.Own(faults.DialOption())...)
-		paused := open(client, sync.OnceFunc(func() {
-			faults.DelayNext(time.Hour)
-			network.Stall(time.Minute)
+		paused := open(s.Client, sync.OnceFunc(func() {
+			s.Faults.DelayNext(time.Hour)
+			s.Network.Stall(time.Minute)
 		}))
-		client, _ = b.Client("successor")
-		successor := open(client, func() {})
+		successor := open(s.Other, func() {})
 
 		require.Equal(t, http.StatusInternalServerError, paused.post("a", "book"))
-		etcdtest.WaitLeases(t, client, 0)
+		etcdtest.WaitLeases(t, s.Other, 0)
 		require.Equal(t, http.StatusNoContent, successor.post("a", "pen"))
 		require.Less(t, tokens[0], tokens[1], "the warehouse can tell which holder is late")
 
 		time.Sleep(time.Minute)
-		require.False(t, faults.Deliver(t), "the late write has replaced the order")
+		require.False(t, s.Faults.Deliver(t), "the late write has replaced the order")
 		require.Equal(t, http.StatusNoContent, paused.post("a", "ink"))
-		require.Equal(t, "pen\nink\n", string(etcdtest.Keys(t, client, "orders/a")[0].Value))
+		require.Equal(t, "pen\nink\n", string(etcdtest.Keys(t, s.Other, "orders/a")[0].Value))
 	})
 }

@@ -20,23 +20,18 @@ import (
 
 // A login outlives its caller, and two later callers get its response.
 func playSharedLogin(t *testing.T, p *process) {
-	_, err := p.outside.UserAdd(t.Context(), "root", "secret")
-	require.NoError(t, err)
-	_, err = p.outside.UserGrantRole(t.Context(), "root", "root")
-	require.NoError(t, err)
 	client := dialWithFailover(t, p, grpc.WithChainUnaryInterceptor(func(
 		ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 	) error {
 		p.bubble.Sleep(20 * time.Millisecond)
 		return invoke(ctx, method, req, resp, cc, opts...)
 	}))
-	_, err = client.AuthEnable(t.Context())
-	require.NoError(t, err)
+	require.NoError(t, etcdtest.EnableAuth(t.Context(), client, "secret", nil))
 	defer p.bubble.Server().Etcd().AuthStore().AuthDisable()
 
 	impatient, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
-	_, err = client.Authenticate(impatient, p.lend("root"), p.lend("secret"))
+	_, err := client.Authenticate(impatient, p.lend("root"), p.lend("secret"))
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	p.reuse()
 

@@ -60,7 +60,7 @@ func TestCheckpoint_LateAttemptLeavesALaterCheckpoint(t *testing.T) {
 			faults.Deliver(t)
 			return nil
 		}))
-		require.Equal(t, "2", string(etcdtest.Keys(t, client, "checkpoint")[0].Value))
+		requireValue(t, client, "checkpoint", "2")
 	})
 }
 
@@ -131,7 +131,7 @@ func TestCheckpoint_AfterTheSignal(t *testing.T) {
 			return nil
 		})
 		require.ErrorIs(t, err, context.Canceled)
-		require.Equal(t, "last", string(etcdtest.Keys(t, client, "checkpoint")[0].Value))
+		requireValue(t, client, "checkpoint", "last")
 	})
 }
 

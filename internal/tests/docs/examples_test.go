@@ -3,12 +3,10 @@
 package docs
 
 import (
-	"bytes"
 	"go/ast"
 	"go/doc"
 	"go/parser"
 	"go/token"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -23,13 +21,21 @@ func TestExamples(t *testing.T) {
 	paths, err := filepath.Glob(filepath.Join(root, "example*_test.go"))
 	require.NoError(t, err)
 	require.NotEmpty(t, paths)
+
+	files := variant{}
 	for _, path := range append(paths, filepath.Join(root, "failover", "example_test.go")) {
-		t.Run(strings.TrimPrefix(filepath.ToSlash(path), root+"/"), func(t *testing.T) { runExamples(t, path) })
+		name := strings.TrimPrefix(filepath.ToSlash(path), root+"/")
+		files[name] = readFile(t, name)
+	}
+	files.tolerateStalls(t)
+
+	for name, text := range files {
+		t.Run(name, func(t *testing.T) { runExamples(t, name, text) })
 	}
 }
 
-func runExamples(t *testing.T, path string) {
-	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ParseComments)
+func runExamples(t *testing.T, name, text string) {
+	file, err := parser.ParseFile(token.NewFileSet(), name, text, parser.ParseComments)
 	require.NoError(t, err)
 	examples := doc.Examples(file)
 	require.NotEmpty(t, examples)
@@ -44,11 +50,9 @@ func runExamples(t *testing.T, path string) {
 		require.Equal(t, token.IMPORT, decl.(*ast.GenDecl).Tok, "readers of the examples can't see what is declared here")
 	}
 
-	text, err := os.ReadFile(path)
-	require.NoError(t, err)
-	require.Equal(t, bytes.Count(text, []byte("clientv3.New")), bytes.Count(text, []byte(address)),
+	require.Equal(t, strings.Count(text, "clientv3.New"), strings.Count(text, address),
 		"every client must connect to %s", address)
-	dir := newModule(t, "example_test.go", string(text))
+	dir := newModule(t, "example_test.go", text)
 	run(t, dir, "go", "test", "-mod=mod", "-vet=off", "-c", "-o", "examples.exe", ".") // vet looks for the package of the examples
 	for range 2 {
 		out := run(t, dir, filepath.Join(dir, "examples.exe"), "-test.v")

@@ -96,7 +96,7 @@ func TestPayment_BehindAProxyThatRetries(t *testing.T) {
 
 				_, err = concurrency.NewSTM(behindRetryingProxy(t, direct), pay, concurrency.WithIsolation(level))
 				require.Equal(t, row.err, err)
-				require.Equal(t, row.after, string(etcdtest.Keys(t, direct, "account")[0].Value))
+				requireValue(t, direct, "account", row.after)
 			})
 		}
 	}

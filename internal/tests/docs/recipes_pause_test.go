@@ -12,8 +12,6 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/internal/etcdtest"
-	"example.com/etcd/concurrency/internal/etcdtest/virtual"
-	"example.com/etcd/concurrency/internal/rawclient"
 	"example.com/etcd/concurrency/internal/tests/docs/writes"
 )
 
@@ -67,30 +65,26 @@ func TestRecipes_PausedHolder(t *testing.T) {
 		}, concurrency.ErrLockLost},
 	} {
 		t.Run(r.name, func(t *testing.T) {
-			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-				t := b.T()
-				faults := writes.Below(r.writes)
-				faults.DelayNext(time.Hour)
-				client, network := b.Client("former", rawclient.Own(faults.DialOption())...)
+			writes.RunScene(t, r.writes, func(t *testing.T, s writes.Scene) {
+				s.Faults.DelayNext(time.Hour)
 				ctx, shutDown := context.WithCancel(t.Context())
 				defer shutDown()
-				former := etcdtest.Go(func() error { return r.run(ctx, client) })
-				etcdtest.Eventually(t, func() bool { return faults.Count() > 0 }, "the write")
-				network.Stall(outage)
+				former := etcdtest.Go(func() error { return r.run(ctx, s.Client) })
+				etcdtest.Eventually(t, func() bool { return s.Faults.Count() > 0 }, "the write")
+				s.Network.Stall(outage)
 
-				other, _ := b.Client("successor")
-				session, err := concurrency.NewSession(other)
+				session, err := concurrency.NewSession(s.Other)
 				require.NoError(t, err)
 				defer session.Close()
 				successor := concurrency.NewMutex(session, r.holds) // an election has the same queue
 				require.NoError(t, successor.Lock(t.Context()))
 
 				time.Sleep(outage)
-				assert.False(t, faults.Deliver(t), "the write of a former holder was applied")
+				assert.False(t, s.Faults.Deliver(t), "the write of a former holder was applied")
 				shutDown()
 				require.ErrorIs(t, former.Wait(t), r.want)
-				require.Empty(t, etcdtest.Keys(t, other, r.writes))
-				require.Equal(t, successor.Key(), string(etcdtest.WaitKeys(t, other, r.holds+"/", 1)[0].Key))
+				require.Empty(t, etcdtest.Keys(t, s.Other, r.writes))
+				require.Equal(t, successor.Key(), string(etcdtest.WaitKeys(t, s.Other, r.holds+"/", 1)[0].Key))
 			})
 		})
 	}

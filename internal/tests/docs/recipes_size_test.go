@@ -1,3 +1,7 @@
+//go:build !check
+
+// make test runs these tests, so make doc-examples leaves them out.
+
 package docs
 
 import (
@@ -12,7 +16,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
@@ -143,11 +146,4 @@ func forAThousand(t *testing.T, handle func(id string) error) {
 		})
 	}
 	callers.Wait()
-}
-
-func requireValue(t *testing.T, client *clientv3.Client, key, want string) {
-	t.Helper()
-	kvs := etcdtest.Keys(t, client, key)
-	require.Len(t, kvs, 1)
-	require.Equal(t, want, string(kvs[0].Value))
 }

@@ -122,7 +122,7 @@ func TestTransferOnce_WithALateCommit(t *testing.T) {
 			if !beforeTheRetry {
 				require.False(t, faults.Deliver(t))
 			}
-			require.Equal(t, "1", string(etcdtest.Keys(t, client, "count")[0].Value))
+			requireValue(t, client, "count", "1")
 		})
 	}
 }
@@ -208,4 +208,11 @@ func TestTake_LateCommitRemovesTheItem(t *testing.T) {
 		faults.Refuse()
 		require.Equal(t, rpctypes.ErrPermissionDenied, try())
 	})
+}
+
+func requireValue(t *testing.T, client *clientv3.Client, key, want string) {
+	t.Helper()
+	kvs := etcdtest.Keys(t, client, key)
+	require.Len(t, kvs, 1)
+	require.Equal(t, want, string(kvs[0].Value))
 }

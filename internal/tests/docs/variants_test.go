@@ -26,10 +26,14 @@ func newVariant(t *testing.T) variant {
 		"readme_test.go":           asExample("Example_readme", readFile(t, "README.md")),
 		"elections_test.go":        asExample("Example_elections", readFile(t, "docs/elections.md")),
 	}
-
-	// A try gives etcd only a second, for which a busy machine may stall.
-	v.replace(t, "ExampleLocks_Acquire", "MaxWait(0)", "MaxWait(time.Minute)")
+	v.tolerateStalls(t)
 	return v
+}
+
+// tolerateStalls lets an example wait that only tries a free lock. A try gives etcd only a second, for which a busy
+// machine may stall.
+func (v variant) tolerateStalls(t *testing.T) {
+	v.replace(t, "ExampleLocks_Acquire", "MaxWait(0)", "MaxWait(time.Minute)")
 }
 
 // asExample turns the first program of a page into an example, and adds the other blocks to its end.

@@ -25,10 +25,11 @@ var (
 
 // cluster is the parent's view of a [Host].
 type cluster struct {
-	host  *rpc.Client
-	admin *clientv3.Client // without added latency
-	user  string           // also the password; empty without authentication
-	rtt   time.Duration    // added to new connections
+	host     *rpc.Client
+	admin    *clientv3.Client // without added latency
+	user     string           // empty without authentication
+	password string           // of all users
+	rtt      time.Duration    // added to new connections
 }
 
 func startCluster(b *testing.B, s Setup) cluster {
@@ -55,19 +56,8 @@ func startCluster(b *testing.B, s Setup) cluster {
 
 // enableAuth makes clients log in as an ordinary user, because etcd checks no permissions for root.
 func (c *cluster) enableAuth(b *testing.B) {
-	ctx := b.Context()
-	for _, name := range []string{"root", "service"} {
-		_, err := c.admin.UserAdd(ctx, name, name)
-		require.NoError(b, err)
-		_, err = c.admin.RoleAdd(ctx, name)
-		require.NoError(b, err)
-		_, err = c.admin.UserGrantRole(ctx, name, name)
-		require.NoError(b, err)
-	}
-	_, err := c.admin.RoleGrantPermission(ctx, "service", "\x00", "\x00", clientv3.PermissionType(clientv3.PermReadWrite))
-	require.NoError(b, err)
-	_, err = c.admin.AuthEnable(ctx)
-	require.NoError(b, err)
+	c.password = "secret"
+	require.NoError(b, etcdtest.EnableAuth(b.Context(), c.admin, c.password, etcdtest.Users{"service": {""}}))
 	c.user = "root"
 	c.admin = c.client(b)
 	c.user = "service"
@@ -89,7 +79,7 @@ func (c cluster) route(b *testing.B, target string) string {
 
 func (c cluster) client(b *testing.B) *clientv3.Client {
 	config := etcdtest.ClientConfig()
-	config.Username, config.Password = c.user, c.user
+	config.Username, config.Password = c.user, c.password
 	for _, endpoint := range c.admin.Endpoints() {
 		config.Endpoints = append(config.Endpoints, c.route(b, endpoint))
 	}

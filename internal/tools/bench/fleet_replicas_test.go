@@ -91,7 +91,7 @@ func (f *fleet) add(b *testing.B) {
 	config := etcdtest.ClientConfig(f.cluster.admin.Endpoints()...)
 	config.DialOptions = r.link.dialOptions()
 	config.Username = f.cluster.user
-	config.Password = f.cluster.user
+	config.Password = f.cluster.password
 	if f.program.configure != nil {
 		f.program.configure(&config)
 	}

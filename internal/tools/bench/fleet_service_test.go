@@ -88,7 +88,7 @@ func BenchmarkScaleServiceLogin(b *testing.B) {
 		b.Run("lib=Authenticate", func(b *testing.B) {
 			before := c.usage(b)
 			for range n {
-				_, err := c.admin.Authenticate(b.Context(), c.user, c.user)
+				_, err := c.admin.Authenticate(b.Context(), c.user, c.password)
 				require.NoError(b, err)
 			}
 			b.ReportMetric(0, "ns/op") // suppresses the duration of all logins together

@@ -19,8 +19,6 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/internal/etcdtest"
-	"example.com/etcd/concurrency/internal/etcdtest/virtual"
-	"example.com/etcd/concurrency/internal/rawclient"
 	"example.com/etcd/concurrency/internal/tests/docs/writes"
 )
 
@@ -65,25 +63,21 @@ func TestAThousandOrders(t *testing.T) {
 
 // A replica is paused as it marks the order as shipped. Its write arrives between the read and the write of its successor.
 func TestPausedHolder(t *testing.T) {
-	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t := b.T()
-		faults := writes.Below("shipped/")
-		client, network := b.Client("former", rawclient.Own(faults.DialOption())...)
+	writes.RunScene(t, "shipped/", func(t *testing.T, s writes.Scene) {
 		var formerToken int64
-		former := newReplica(t, client, func(_ context.Context, _ string, token int64) error {
+		former := newReplica(t, s.Client, func(_ context.Context, _ string, token int64) error {
 			formerToken = token
-			faults.DelayNext(time.Hour)
-			network.Stall(40 * time.Second)
+			s.Faults.DelayNext(time.Hour)
+			s.Network.Stall(40 * time.Second)
 			return nil
 		})
 		require.Equal(t, http.StatusInternalServerError, former.post("42"))
 		time.Sleep(time.Minute)
 
-		other, _ := b.Client("successor")
 		var successorToken int64
-		successor := newReplica(t, other, func(_ context.Context, _ string, token int64) error {
+		successor := newReplica(t, s.Other, func(_ context.Context, _ string, token int64) error {
 			successorToken = token
-			require.False(t, faults.Deliver(t), "the write of a former holder was applied")
+			require.False(t, s.Faults.Deliver(t), "the write of a former holder was applied")
 			return nil
 		})
 		require.Equal(t, http.StatusOK, successor.post("42"))

@@ -74,29 +74,8 @@ func (c *Cluster) enableAuth() error {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
 
-	if err := addRole(ctx, client, Service, c.Plan.Namespace); err != nil {
-		return err
-	}
-	for _, user := range []struct{ name, role string }{{Root, Root}, {Service, Service}, {tried, Service}} {
-		if _, err := client.UserAdd(ctx, user.name, password); err != nil {
-			return err
-		}
-		if _, err := client.UserGrantRole(ctx, user.name, user.role); err != nil {
-			return err
-		}
-	}
-
-	_, err = client.AuthEnable(ctx)
+	err = etcdtest.EnableAuth(ctx, client, password, etcdtest.Users{Service: {c.Plan.Namespace}, tried: {c.Plan.Namespace}})
 	c.etcd.Login(Root, password)
-	return err
-}
-
-func addRole(ctx context.Context, client *clientv3.Client, role, prefix string) error {
-	if _, err := client.RoleAdd(ctx, role); err != nil {
-		return err
-	}
-	first, end := prefix+"\x00", clientv3.GetPrefixRangeEnd(prefix)
-	_, err := client.RoleGrantPermission(ctx, role, first, end, clientv3.PermissionType(clientv3.PermReadWrite))
 	return err
 }
 
