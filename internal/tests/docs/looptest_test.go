@@ -47,7 +47,8 @@ func TestLoopTest(t *testing.T) {
 // requireVerdicts runs the test with each loop. A verdict is the only advice that it may give, or empty if it has to pass.
 func requireVerdicts(t *testing.T, test string, verdicts map[string]string) {
 	dir := newModule(t, "main_test.go", strings.Replace(test, "func runLoop(", "func runLeader(", 1))
-	loops := readFile(t, "internal/tests/docs/testdata/loops_test.go") + blockWith(t, "migration.md", "func elect(")
+	loops := readFile(t, "internal/tests/docs/testdata/loops_test.go") +
+		blockWith(t, "migration.md", "func elect(") + blockWith(t, "migration.md", "func stopWhenReplaced(")
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "loops_test.go"), []byte(loops), 0o600))
 	run(t, dir, "go", "test", "-mod=mod", "-vet=off", "-ldflags=-s -w", "-c", "-o", "try.exe", ".")
 

@@ -101,14 +101,7 @@ func (l loop) startWork(ctx context.Context, client *clientv3.Client, name strin
 	}()
 
 	if l.followsLeaders {
-		go func() {
-			defer cancel()
-			for leader := range concurrency.LeadersOf(ctx, client, election) {
-				if leader.Key != "" && leader.Value != name {
-					return
-				}
-			}
-		}()
+		go stopWhenReplaced(ctx, client, election, name, cancel)
 	}
 
 	return func() {
