@@ -21,7 +21,7 @@ const (
 	rehearsedVersion = "v1.999.0"
 )
 
-// TestRehearsal renames and releases the last commit as CONTRIBUTING.md says, and then uses the release.
+// TestRehearsal renames and releases the last commit as maintainers/releasing.md says, and then uses the release.
 func TestRehearsal(t *testing.T) {
 	reader := newMachine(t)
 	clone := reader.checkout
@@ -72,9 +72,9 @@ func TestRehearsal(t *testing.T) {
 	owner.run(t, clone, "test ! -e "+cached)
 }
 
-// releaseCommands returns the commands of CONTRIBUTING.md that make a release.
+// releaseCommands returns the commands of maintainers/releasing.md that make a release.
 func releaseCommands(t *testing.T, clone string) string {
-	section := readSection(t, clone, "CONTRIBUTING.md", "Releasing")
+	section := readSection(t, clone, "maintainers/releasing.md", "Each release")
 	blocks := regexp.MustCompile(`(?m)(?:^    .*\n)+`).FindAllString(section, -1)
 	i := slices.IndexFunc(blocks, func(block string) bool { return strings.Contains(block, "git tag") })
 	require.NotEqual(t, -1, i, "no block of commands tags a release")
