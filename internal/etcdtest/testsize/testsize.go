@@ -5,7 +5,7 @@ package testsize
 import "testing"
 
 // Large skips the test under -short. It is for models, comparisons with upstream, and tests that take about a second of
-// processor time or wait for several.
+// processor time or wait for several. In api and failover, such a test gets the race detector only from make race-large.
 func Large(tb testing.TB) {
 	tb.Helper()
 	if testing.Short() {

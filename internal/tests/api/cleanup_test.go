@@ -180,6 +180,7 @@ func TestCleanup_SparesLaterAcquisition(t *testing.T) {
 // An orphaned session looks for a join without a response for as long as its lease lives, and gets no event
 // when that ends.
 func TestCleanup_OrphanStopsReading(t *testing.T) {
+	testsize.Large(t)
 	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, _ := remote(b)
@@ -261,6 +262,7 @@ func TestCleanup_SparesRelease(t *testing.T) {
 
 // A server with auth may refuse what has no caller, such as a cleanup, for good.
 func TestCleanup_OrphanStopsDeleting(t *testing.T) {
+	testsize.Large(t)
 	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, _, f := interceptedRemote(b)

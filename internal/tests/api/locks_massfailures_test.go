@@ -15,6 +15,7 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 // The joins of 1,000 calls are applied after all of them have given up.
@@ -77,6 +78,7 @@ func TestFailures_OutageLeavesFewRequestsWaiting(t *testing.T) {
 }
 
 func TestFailures_RefusedKeysAreForgotten(t *testing.T) {
+	testsize.Large(t)
 	runService(t, func(t *testing.T, s *service) {
 		c, network, faults := interceptedIn(s.Bubble, "denied")
 		locks := openLocks(t, c)
