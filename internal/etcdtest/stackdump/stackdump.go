@@ -22,7 +22,7 @@ func (g Goroutine) ID() string {
 	return id
 }
 
-// OwnID returns the [Goroutine.ID] of the caller.
+// OwnID returns the [Goroutine.ID] of the caller. In a dump, nothing else tells apart goroutines that run the same code.
 func OwnID() string {
 	header := make([]byte, 32)
 	return Goroutine{Header: string(header[:runtime.Stack(header, false)])}.ID()

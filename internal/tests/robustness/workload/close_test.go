@@ -34,6 +34,20 @@ func nodeWithAPassword(t *testing.T) *Node {
 	return n
 }
 
+func TestCloseClient_ReturnsAsSoonAsCloseDoes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		freed := make(chan struct{})
+		time.AfterFunc(time.Millisecond, func() { close(freed) })
+		n := nodeWithAPassword(t)
+		n.client.Watcher = stuckWatcher{freed: freed}
+
+		n.closeClient()
+
+		require.Equal(t, time.Millisecond, n.Now())
+		require.Zero(t, n.Count().Faults[stuckClose])
+	})
+}
+
 func TestCloseClient_WaitsOutAnyOtherHang(t *testing.T) {
 	for name, change := range map[string]func(*Node){
 		"not wrapped":             func(n *Node) { n.Plan.WrappedWatcher = false },
