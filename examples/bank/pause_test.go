@@ -57,13 +57,13 @@ func TestBank_PausedHolder(t *testing.T) {
 				paused.runUntil(t, accepted)
 				successor.runUntil(t, accepted)
 
-				var deposited, balance int
+				var deposited int
 				for _, h := range holders {
 					if h.state == accepted {
 						deposited += depositAmount
 					}
 				}
-				require.NoError(t, db.QueryRowContext(t.Context(), "SELECT balance FROM accounts WHERE id = $1", account).Scan(&balance))
+				balance := balances(t, db, account)[0]
 				require.Equal(t, deposited, balance, wrongBalance(deposited, balance))
 				require.Equal(t, accepted, successor.state)
 				require.Contains(t, c.outcomes, paused.state)

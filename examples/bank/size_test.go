@@ -50,8 +50,7 @@ func TestBank_AThousandDeposits(t *testing.T) {
 	require.NoError(t, deposits.Wait())
 
 	for account := range accounts {
-		var balance int
-		require.NoError(t, db.QueryRowContext(ctx, "SELECT balance FROM accounts WHERE id = $1", strconv.Itoa(account)).Scan(&balance))
+		balance := balances(t, db, strconv.Itoa(account))[0]
 		require.Equal(t, 1<<depositsEach-1, balance, "account %d", account)
 	}
 }
