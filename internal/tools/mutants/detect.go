@@ -40,6 +40,9 @@ func newPrograms(ctx context.Context, dir string, all []mutant) programs {
 	p := programs{dir, map[detector]func() outcome{}}
 	for _, m := range all {
 		for _, d := range m.detectors {
+			if d.kind == "world" {
+				continue // its control depends on the seed that finds the mutant
+			}
 			p.controls[d] = sync.OnceValue(func() outcome { return p.run(ctx, "", d, d.args(controlTimeout)) })
 		}
 	}
@@ -53,11 +56,16 @@ func (p programs) detect(ctx context.Context, mutant string, d detector) error {
 	}
 
 	control := p.controls[d]()
-	mutated := p.run(ctx, mutant, d, d.args(max(minHang, hangFactor*control.took)))
+	timeout := max(minHang, hangFactor*control.took)
+	mutated := p.run(ctx, mutant, d, d.args(timeout))
+	if control.err == nil && mutated.took >= timeout {
+		control = p.run(ctx, "", d, d.args(timeout)) // the machine may have become slower since the first one
+	}
+
 	if d.kind == "chaos" && mutated.err != nil && !violatingSeed.MatchString(mutated.output) {
 		return notPlayed(d, mutated)
 	}
-	return judge(mutant, d, mutated, control)
+	return judge(ctx, mutant, d, mutated, control)
 }
 
 // violatingSeed matches the command that a random run prints for a violation.
@@ -84,7 +92,7 @@ func (p programs) detectInWorld(ctx context.Context, mutant string, d detector) 
 
 	// A variable of another length would make the seed play another run.
 	noMutant := strings.Repeat("_", len(mutant))
-	return judge(mutant, d, mutated, play(noMutant, seed[1], "0.0001"))
+	return judge(ctx, mutant, d, mutated, play(noMutant, seed[1], "0.0001"))
 }
 
 // run runs the program of a detector.
@@ -102,7 +110,10 @@ func (p programs) run(ctx context.Context, mutant string, d detector, args []str
 }
 
 // judge prints how a detector has noticed a mutant, or returns why it has not.
-func judge(mutant string, d detector, mutated, control outcome) error {
+func judge(ctx context.Context, mutant string, d detector, mutated, control outcome) error {
+	if err := ctx.Err(); err != nil {
+		return err // an interrupted run fails, but has noticed nothing
+	}
 	if control.err != nil {
 		return fmt.Errorf("%s %s fails without a mutant: %w\n%s", d.kind, d.what, control.err, control.output)
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"testing"
@@ -102,6 +103,15 @@ func TestDetect(t *testing.T) {
 
 	t.Setenv("GOTMPDIR", filepath.Join(dir, "missing")) // TestApply needs a temporary folder
 	require.ErrorContains(t, detect("TestApply"), "fails without a mutant")
+}
+
+func TestJudge_AnInterruptIsNoCatch(t *testing.T) {
+	ctx, interrupt := context.WithCancel(t.Context())
+	interrupt()
+
+	err := judge(ctx, "burglar", detector{"test", "house TestEnter"}, outcome{err: ctx.Err()}, outcome{})
+
+	require.ErrorIs(t, err, context.Canceled)
 }
 
 func TestMutantNeedsATestThatMakeTestRuns(t *testing.T) {
