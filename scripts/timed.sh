@@ -11,7 +11,8 @@ if [[ $1 == --beside ]]; then
 fi
 
 dir=$(mktemp -d)
-trap 'rm -rf "$dir"' EXIT
+touch "$dir/output" "$dir/results"
+trap 'cat "$dir/output" "$dir/results"; rm -rf "$dir"' EXIT # so that an interrupt hides no failure
 
 # make_each NICENESS TARGET...
 make_each() {
@@ -26,5 +27,4 @@ make_each() {
 # Nothing passes through this pipe. It runs both sides at once, and unlike with &, an interrupt ends both.
 make_each 10 $beside &>"$dir/output" | make_each 0 "$@" </dev/null
 
-cat "$dir/output" "$dir/results"
 ! grep -q FAILED "$dir/results"
