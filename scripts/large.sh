@@ -4,6 +4,6 @@ set -eu
 cd "$(dirname "$0")/.."
 
 tests=$(for folder; do
-	awk -F '[ (]' '/^func / { name = $2 } /testsize\.Large\(/ && name ~ /^Test/ { print name }' "$folder"/*_test.go
-done | paste -s -d '|' -)
-echo "^(${tests:?no test is large})\$"
+	awk -F '[ (]' '/^func / { name = $2 } /testsize\.Large\(/ && name ~ /^Test/ { print name }' "$folder"/*_test.go || exit
+done)
+echo "^($(echo "$tests" | paste -s -d '|' -))\$"
