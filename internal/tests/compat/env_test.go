@@ -127,17 +127,25 @@ func (e *env) soon() time.Duration {
 	return time.Second
 }
 
-// stallable returns a client, and a function that holds up all its traffic for some time.
-func (e *env) stallable() (c *clientv3.Client, stall func(time.Duration)) {
+// stallable returns a client, and a function that holds up all its traffic for some time. In real time, the stall
+// also lasts until letEnd is called, because on a busy machine [returned] waits for longer than it was asked to.
+func (e *env) stallable() (c *clientv3.Client, stall func(time.Duration) (letEnd func())) {
 	if e.bubble != nil {
 		c, n := e.remote()
-		return c, n.Stall
+		return c, func(d time.Duration) func() {
+			n.Stall(d)
+			return func() {}
+		}
 	}
+
 	p := e.proxy()
-	return e.client(p.Endpoint()), func(d time.Duration) {
+	return e.client(p.Endpoint()), func(d time.Duration) func() {
 		p.Stall()
-		timer := time.AfterFunc(d, p.Resume)
-		e.Cleanup(func() { timer.Stop() })
+		end := time.Now().Add(d)
+		return func() {
+			timer := time.AfterFunc(time.Until(end), p.Resume)
+			e.Cleanup(func() { timer.Stop() })
+		}
 	}
 }
 

@@ -387,9 +387,12 @@ func unreachable(e *env) error {
 	ctx, cancel := context.WithCancel(e.Context())
 	defer cancel()
 	call := waiter.queue(ctx, 2)
-	stall(e.soon() + time.Second)
+
+	letEnd := stall(e.soon() + time.Second)
 	cancel()
-	if err := ends(call, e.soon(), context.Canceled); err != nil {
+	err := ends(call, e.soon(), context.Canceled)
+	letEnd()
+	if err != nil {
 		return fmt.Errorf("blocked: %w", err)
 	}
 	return e.leaves(waiter.place(), e.soon()+ample)
