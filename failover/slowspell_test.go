@@ -71,16 +71,19 @@ func TestSlowSpell_BadMemberIsLeft(t *testing.T) {
 }
 
 func TestSlowSpell_EndsWithALateResponse(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T, c *cluster) {
-		client := c.client()
-		bad := c.beginSlowSpell(client, time.Second)
-		within(t, time.Second+moveTime, get(client))
-		time.Sleep(600 * time.Millisecond) // a second comparison has ended, and its rest has begun
+	// The client probes one member at random. Half of the time that is the quick one, and then its patience makes no difference.
+	for range 20 {
+		inVirtualTime(t, func(t *testing.T, c *cluster) {
+			client := c.client()
+			bad := c.beginSlowSpell(client, time.Second)
+			within(t, time.Second+moveTime, get(client))
+			time.Sleep(600 * time.Millisecond) // a second comparison has ended, and its rest has begun
 
-		c.except(bad)[0].set(nil)
-		bad.set(frozen)
-		within(t, 2*time.Second, get(client))
-	})
+			c.except(bad)[0].set(nil)
+			bad.set(frozen)
+			within(t, 2*time.Second, get(client))
+		})
+	}
 }
 
 // The second comparison is followed by a rest, which must be over when the next renewal is late.
