@@ -91,8 +91,12 @@ func (o *outcome) addShare(play outcome) {
 func play(t *testing.T, m mix, seed uint64) (upstream, here []result) {
 	kinds := len(m.kinds)
 	upstream, here = make([]result, kinds), make([]result, kinds)
-	const limit = 30 * time.Minute // make nightly leaves the rows only what its other steps don't need of the processors
-	virtual.Run(t, virtual.Options{Seed: seed, RealTime: limit}, func(b *virtual.Bubble) {
+
+	options := virtual.Options{Seed: seed}
+	if *all {
+		options.RealTime = 30 * time.Minute // make nightly plays these rows at a low priority
+	}
+	virtual.Run(t, options, func(b *virtual.Bubble) {
 		compare := func(name string, load func(kind int, s *service, r *result)) {
 			m.run(b, library.Upstream, name, func(kind int, s *service) { load(kind, s, &upstream[kind]) })
 			m.run(b, library.Here, name, func(kind int, s *service) { load(kind, s, &here[kind]) })
