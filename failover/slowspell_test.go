@@ -71,7 +71,7 @@ func TestSlowSpell_BadMemberIsLeft(t *testing.T) {
 }
 
 func TestSlowSpell_EndsWithALateResponse(t *testing.T) {
-	// The client probes one member at random. Half of the time that is the quick one, and then its patience makes no difference.
+	// Chance decides which of the other two members is probed first. If it is the quick one, the patience makes no difference.
 	for range 20 {
 		inVirtualTime(t, func(t *testing.T, c *cluster) {
 			client := c.client()
