@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -176,9 +177,12 @@ func TestCtx_KeyPutAgain(t *testing.T) {
 		held := l.faults.Hold(fault.Watch, 2)
 		ctx := h.Ctx()
 		requireClosed(t, broken.Reached(), "the watch")
+		etcdtest.Settle() // a watch that breaks before its first response counts as refused, which leads to another kind of read
 		look := l.faults.Hold(fault.Txn, 1)
 		broken.Open()
+		broke := time.Now()
 		requireClosed(t, look.Reached(), "it looks again")
+		require.Less(t, time.Since(broke), time.Second, "it looks because of the break, and not in the periodic audit")
 		l.delete(t, h.Key())
 		_, err := l.outside.Put(t.Context(), h.Key(), "", clientv3.WithLease(l.session.Lease()))
 		require.NoError(t, err)
