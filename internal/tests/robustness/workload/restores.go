@@ -102,9 +102,27 @@ func (n *Node) knewOfEnd(h history.History, revived history.Life) bool {
 			former = *r.Life
 		}
 	}
+	if n.abandoned(h, former) {
+		return false
+	}
+
 	seen := n.longestUndisturbed(Span{former.Created, former.Gone}) > time.Second
 	noticed := n.longestUndisturbed(Span{former.Gone, revived.Created}) > n.Plan.LongestTTL()/2+2*time.Second
 	return !evicted || !held && seen && noticed
+}
+
+// abandoned reports whether a key has ended after its session was orphaned, and before the next call on its lease. It has
+// usually expired, and in any case a successor has not seen it end.
+func (r *Run) abandoned(h history.History, life history.Life) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.ContainsFunc(r.orphaned[life.Lease], func(orphaned time.Duration) bool {
+		resumed := slices.ContainsFunc(h, func(record history.Record) bool {
+			c := record.Call
+			return c != nil && c.Lease == life.Lease && orphaned <= c.Call && c.Call <= life.Gone
+		})
+		return life.Created <= orphaned && orphaned < life.Gone && !resumed
+	})
 }
 
 // stuckCalls finds calls that waited for too long while nobody held the lock, and no key of another

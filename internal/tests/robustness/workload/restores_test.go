@@ -27,6 +27,25 @@ func TestHeldAgain(t *testing.T) {
 	assert.False(t, found(19*s, true))
 }
 
+func TestHeldAgain_AfterOrphan(t *testing.T) {
+	const s, lease = time.Second, 1
+	found := func(orphaned, resumed time.Duration) bool {
+		r := oneNode(Plan{TTLs: []int{6}})
+		r.orphaned = map[int64][]time.Duration{lease: {orphaned}}
+		return len(r.heldAgain(history.History{
+			{Life: &history.Life{Name: "a", Token: 5, Lease: lease, Created: 2 * s, Deleted: 6, Gone: 16 * s}},
+			{Life: &history.Life{Name: "a", Token: 5, Lease: lease, Created: 20 * s, Revived: true}},
+			{Call: &history.Call{Op: "Lock", Name: "a", Lease: lease, Call: resumed, Return: resumed}},
+			{Hold: &history.Hold{Name: "a", Token: 5, Lease: lease, Start: 21 * s, End: 22 * s}},
+		})) > 0
+	}
+
+	assert.False(t, found(10*s, 21*s), "the key has expired between two sessions")
+	assert.True(t, found(10*s, 12*s), "the successor has deleted it")
+	assert.True(t, found(17*s, 21*s), "its own session had deleted it")
+	assert.True(t, found(s, 21*s), "an earlier session was orphaned")
+}
+
 func TestStuckCalls(t *testing.T) {
 	life := func(token, lease int64) history.Record {
 		return history.Record{Life: &history.Life{Name: "a", Token: token, Lease: lease}}
