@@ -121,7 +121,8 @@ func (w *worker) checkLossReported(op string, o ownership, stopped time.Duration
 	// One that has to repeat the request can't tell who has deleted the key, and Locks does not wait long.
 	release := Span{stopped, w.Now()}
 	prompt := release.Length() < min(responseWait, o.ttl/4)
-	if o.joint || !prompt {
+	canceled := o.deadlinePassed != nil && o.deadlinePassed() >= stopped // the request ends with its session, and is repeated
+	if o.joint || !prompt || canceled {
 		w.Excused("hidden")
 		return
 	}
