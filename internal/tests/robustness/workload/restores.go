@@ -117,11 +117,14 @@ func (r *Run) abandoned(h history.History, life history.Life) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.ContainsFunc(r.orphaned[life.Lease], func(orphaned time.Duration) bool {
+		if orphaned < life.Created || life.Gone <= orphaned {
+			return false
+		}
 		resumed := slices.ContainsFunc(h, func(record history.Record) bool {
 			c := record.Call
 			return c != nil && c.Lease == life.Lease && orphaned <= c.Call && c.Call <= life.Gone
 		})
-		return life.Created <= orphaned && orphaned < life.Gone && !resumed
+		return !resumed
 	})
 }
 

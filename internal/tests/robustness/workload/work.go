@@ -5,6 +5,8 @@ import (
 	"errors"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"example.com/etcd/concurrency"
 )
 
@@ -121,7 +123,8 @@ func (w *worker) checkLossReported(op string, o ownership, stopped time.Duration
 	// One that has to repeat the request can't tell who has deleted the key, and Locks does not wait long.
 	release := Span{stopped, w.Now()}
 	prompt := release.Length() < min(responseWait, o.ttl/4)
-	canceled := o.deadlinePassed != nil && o.deadlinePassed() >= stopped // the request ends with its session, and is repeated
+	// A request ends with its session, and is then repeated.
+	canceled := o.service != nil && o.service.reachedDeadline(clientv3.LeaseID(o.Lease), release)
 	if o.joint || !prompt || canceled {
 		w.Excused("hidden")
 		return

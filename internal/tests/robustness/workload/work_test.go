@@ -15,16 +15,13 @@ import (
 func TestHiddenLoss_WhenTheSessionEnds(t *testing.T) {
 	const evicted, stopped, returned = 9 * time.Second, 10 * time.Second, 10500 * time.Millisecond
 	hidden := func(at time.Duration, cause error) bool {
-		s := &service{ended: map[clientv3.LeaseID]bool{}, passed: map[clientv3.LeaseID]time.Duration{}}
+		s := &service{ended: map[clientv3.LeaseID]sessionEnd{}}
 		s.end(concurrency.SessionEvent{Lease: 1, Err: cause}, at)
 
 		r := oneNode(Plan{})
 		r.rec = history.NewRecorderSince(time.Now().Add(-returned))
-		r.audit = &auditor{all: map[history.Ticket][]*history.Life{{Name: "a", Token: 5}: {{Deleted: 6, Gone: evicted}}}}
-		o := ownership{
-			Hold: history.Hold{Name: "a", Token: 5}, ttl: time.Minute,
-			deadlinePassed: func() time.Duration { return s.deadlinePassed(1) },
-		}
+		r.audit = &auditor{all: map[history.Ticket][]*history.Life{{Name: "a", Token: 5}: {{Lease: 1, Deleted: 6, Gone: evicted}}}}
+		o := ownership{Hold: history.Hold{Name: "a", Token: 5, Lease: 1}, ttl: time.Minute, service: s}
 
 		w := &worker{Node: r.Nodes[0]}
 		w.checkLossReported("Locks.Do", o, stopped, nil, nil)
