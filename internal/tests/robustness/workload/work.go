@@ -123,9 +123,9 @@ func (w *worker) checkLossReported(op string, o ownership, stopped time.Duration
 	// One that has to repeat the request can't tell who has deleted the key, and Locks does not wait long.
 	release := Span{stopped, w.Now()}
 	prompt := release.Length() < min(responseWait, o.ttl/4)
-	// A request ends with its session, and is then repeated.
-	canceled := o.service != nil && o.service.reachedDeadline(clientv3.LeaseID(o.Lease), release)
-	if o.joint || !prompt || canceled {
+	// The deadline cancels the release, and Locks ignores the response to the deletion that follows.
+	metDeadline := o.service != nil && o.service.reachedDeadline(clientv3.LeaseID(o.Lease), release)
+	if o.joint || !prompt || metDeadline {
 		w.Excused("hidden")
 		return
 	}
