@@ -13,7 +13,8 @@ import (
 )
 
 // restorable selects all kinds of locks and elections, except where the history would not show who
-// holds, and except for sessions on the lease of another one: they can't know which tickets have ended.
+// holds. Of the work that continues with another session's lease, only lock/resume stays, because such a
+// session can't know which tickets have ended.
 func restorable(name string) bool {
 	return (either("lock", "kinds", "context", "election")(name) || name == "request/serve") &&
 		!slices.Contains([]string{"lock/orphan", "kinds/upstream", "election/resume"}, name)
