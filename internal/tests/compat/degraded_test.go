@@ -278,6 +278,7 @@ func endedWhenAWaitIsTold(e *env) error {
 	holder, p := e.party(partyOptions{}), e.party(partyOptions{ttl: 60})
 	e.must(holder.acquire(e.Context()))
 	call := p.queue(e.Context(), 2)
+	p.settled()
 	p.revoke()
 	e.must(holder.release(e.Context())) // upstream's waits for it
 	if !returned(call, ample) {

@@ -25,9 +25,10 @@ type correction struct {
 	Because string
 }
 
-// The earlier releases expect upstream to lose two races, which now and then it wins.
+// The earlier releases expect upstream to lose three races, which now and then it wins.
 var upstreamWins = []correction{
 	{Tests: regexp.MustCompile("/L13/eight/upstream"), Output: `"the process died"; it holds`},
+	{Tests: regexp.MustCompile("/L22/wait/upstream"), Output: `"Done stays open"; it holds`},
 	{Tests: regexp.MustCompile("/S11/all/upstream"), Output: `"contexts live after the pause"; it holds`},
 }
 
