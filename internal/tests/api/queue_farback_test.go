@@ -13,14 +13,17 @@ import (
 )
 
 // crowd adds 40 keys to the queue of "lock", so that the next call waits far back. It returns a function that deletes them.
-func (s *service) crowd() (leave func()) {
+func (s *service) crowd() (leave func()) { return s.crowdUnder("lock/crowd") }
+
+// crowdUnder is crowd with a prefix, which decides where the keys sort.
+func (s *service) crowdUnder(prefix string) (leave func()) {
 	t := s.T()
 	for n := range 40 {
-		_, err := s.outside.Put(t.Context(), fmt.Sprint("lock/crowd", n), "")
+		_, err := s.outside.Put(t.Context(), fmt.Sprint(prefix, n), "")
 		require.NoError(t, err)
 	}
 	return func() {
-		_, err := s.outside.Delete(t.Context(), "lock/crowd", clientv3.WithPrefix())
+		_, err := s.outside.Delete(t.Context(), prefix, clientv3.WithPrefix())
 		require.NoError(t, err)
 	}
 }
@@ -89,7 +92,9 @@ func TestFarBack_RestoreBringsALeftoverBack(t *testing.T) {
 				p := s.process("process")
 				former := viaSession(readerOf)(t, p, "lock")
 				require.NoError(t, former.take(t.Context()))
-				leftover, leave := former.Key(), s.crowd()
+				leftover := former.Key()
+				// A permit reads the keys beside its own, so the crowd has to sort between that and the leftover.
+				leave := s.crowdUnder("lock/~q")
 				call := startBlocked(t, t.Context(), viaSession(kind)(t, p, "lock").take)
 				restore := backUp(s.Bubble)
 				require.NoError(t, former.giveBack(t.Context()))
