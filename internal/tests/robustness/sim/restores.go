@@ -13,8 +13,8 @@ import (
 )
 
 // restorable selects all kinds of locks and elections, except where the history would not show who
-// holds. Of the work that continues with another session's lease, only lock/resume stays, because such a
-// session can't know which tickets have ended.
+// holds. A session that continues with another one's lease can't know which tickets have ended, so such
+// work is left out too, except lock/resume.
 func restorable(name string) bool {
 	return (either("lock", "kinds", "context", "election")(name) || name == "request/serve") &&
 		!slices.Contains([]string{"lock/orphan", "kinds/upstream", "election/resume"}, name)
