@@ -59,13 +59,7 @@ func (w *worker) takeLocal(ctx context.Context, s *session, name string, m *conc
 		if work != nil {
 			o = o.within(work, s.ttl)
 		}
-		since := s.since
-		if s.adopted { // then sessions that had the lease before have measured releases, too
-			since = 0
-		}
-		w.Run.mu.Lock()
-		w.shared[o.Token] = since
-		w.Run.mu.Unlock()
+		w.noteMeasuring(s, o.Hold)
 		owned = w.hold(ctx, o)
 		if work != nil {
 			w.stopSlowly(ctx, o)
@@ -148,6 +142,18 @@ const (
 	longestPass  = time.Second
 )
 
+// noteMeasuring records since when the session of a hold may have measured releases.
+func (r *Run) noteMeasuring(s *session, hold history.Hold) {
+	since := s.since
+	if s.adopted { // then sessions that had the lease before have measured releases, too
+		since = 0
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.measuring[history.Ticket{Name: hold.Name, Token: hold.Token}] = since
+}
+
 // passedOnTooLong finds sessions that passed a lock on for longer than that. Only longestPass holds for those with faults
 // since they were opened, because the package measures round trips by releases, which the faults may have delayed.
 func (r *Run) passedOnTooLong(h history.History) (found []history.Violation) {
@@ -163,7 +169,8 @@ func (r *Run) passedOnTooLong(h history.History) (found []history.Violation) {
 			if !ok || hold.Passed < 2 {
 				continue
 			}
-			n, all, kept := r.node(hold.Client), Span{r.shared[hold.Token], hold.Start}, hold.Start-taken
+			measuring := r.measuring[history.Ticket{Name: hold.Name, Token: hold.Token}]
+			n, all, kept := r.node(hold.Client), Span{measuring, hold.Start}, hold.Start-taken
 			trip := n.LongestRoundTrip(all) + time.Millisecond // a call takes some time even without a round trip
 			limit := longestPass + instant
 			if n.longestCalm(all, forever) == all.Length() && !n.retried(all) {

@@ -84,7 +84,9 @@ type Run struct {
 	revoked    map[int64]revocation
 	orphaned   map[int64][]time.Duration // by lease, when its sessions were
 	denied     map[[2]string]string      // writes by key and value, and the error that says they were not committed
-	shared     map[int64]time.Duration   // by token of a LocalMutex, since when sessions may have measured releases
+
+	// By ticket of a LocalMutex, since when sessions may have measured releases.
+	measuring map[history.Ticket]time.Duration
 }
 
 // New connects the operator and the nodes, of which node i uses the package libs[i]. The times of the run count from since.
@@ -93,7 +95,7 @@ func New(host Host, p Plan, since time.Time, libs ...library.Library) (*Run, err
 		Host: host, Plan: p, rec: history.NewRecorderSince(since), tally: history.Tally{},
 		calm: make(chan struct{}), resting: make(chan struct{}),
 		evicted: map[int64][]eviction{}, revoked: map[int64]revocation{}, orphaned: map[int64][]time.Duration{},
-		denied: map[[2]string]string{}, shared: map[int64]time.Duration{},
+		denied: map[[2]string]string{}, measuring: map[history.Ticket]time.Duration{},
 	}
 	r.turns = make([]atomic.Int64, len(p.Demands))
 	r.audit = newAuditor(r.rec, host.Delay)
