@@ -44,8 +44,9 @@ func TestUnfoundedLosses(t *testing.T) {
 
 func TestUnfoundedLosses_AfterASlowGrant(t *testing.T) {
 	const life, asked = 100 * time.Second, time.Hour
+	var plan Plan
 	unfounded := func(grant, roundTrip, lived time.Duration) bool {
-		r := oneNode(Plan{})
+		r := oneNode(plan)
 		r.Nodes[0].SetRoundTrip(0, roundTrip)
 		s := &session{since: asked + grant, opening: grant, life: life, ttl: life}
 		r.endings = []ending{{r.Nodes[0], asked + lived, s}}
@@ -59,6 +60,11 @@ func TestUnfoundedLosses_AfterASlowGrant(t *testing.T) {
 	assert.True(t, unfounded(47*time.Second, 52*time.Second, life))
 	assert.True(t, unfounded(51*time.Second, 52*time.Second, life), "NewSession had to wait for a renewal")
 	assert.True(t, unfounded(49*time.Second, 52*time.Second, 2*life), "the first renewal was answered")
+	assert.True(t, unfounded(49*time.Second, 52*time.Second, life+instant), "without pauses, a deadline is exact")
+
+	plan.Pauses = true
+	assert.False(t, unfounded(49*time.Second, 52*time.Second, life+instant), "a pause has delayed the grant")
+	assert.True(t, unfounded(49*time.Second, 52*time.Second, life+2*instant), "no pause is that long")
 }
 
 // expiringHost is a host whose leases all have the same time left.
