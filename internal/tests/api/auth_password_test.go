@@ -17,72 +17,71 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
-	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/testsize"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
+// If the streams stay, only an audit tells the locks that the password is refused, and it may come shortly before a
+// session's deadline. So the test needs virtual time: otherwise a busy machine could make the deadline the cause.
 func TestChangedPassword_LoginsDoNotGrowWithLocksOrSessions(t *testing.T) {
 	testsize.Large(t)
 	t.Parallel()
-	for name, tc := range map[string]struct {
-		cut, wrapped bool
-		early        float64 // logins before the first refusal is known
-	}{
+	for name, change := range map[string]passwordChange{
 		"the streams stay":          {early: 30},
 		"the streams break":         {cut: true, early: 30},
 		"a wrapped Watcher resumes": {cut: true, wrapped: true, early: 60},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			cluster := authServer(t)
-			restrictedClient(t, cluster, "locks/")
-			proxy, err := fault.NewProxy(cluster.Endpoint(0))
-			require.NoError(t, err)
-			t.Cleanup(proxy.Close)
-			c, logins := countingLogins(t, proxy.Endpoint())
-			if tc.wrapped {
-				c.Watcher = struct{ clientv3.Watcher }{c.Watcher}
-			}
-			const sessions, locksOfEach = 40, 3
-			var all []*concurrency.Session
-			var held []context.Context
-			for i := range sessions {
-				s := session(t, c, concurrency.WithTTL(shortTTL))
-				all = append(all, s)
-				for j := range locksOfEach {
-					m := concurrency.NewMutex(s, fmt.Sprintf("locks/%d-%d", i, j))
-					require.NoError(t, m.Lock(t.Context()))
-					held = append(held, m.Ctx())
-				}
-			}
-			etcdtest.Eventually(t, func() bool {
-				n, err := cluster.Watchers()
-				return err == nil && n >= len(held)
-			}, "the locks are watched")
-
-			root, began := rootOf(t, cluster), time.Now()
-			if tc.cut {
-				// etcd's Watcher deadlocks if its stream ends just after a watch was refused: addSubstream in
-				// client/v3's watch.go closes that watch without counting it.
-				proxy.StallDown()
-			}
-			_, err = root.UserChangePassword(t.Context(), "guest", "another")
-			require.NoError(t, err)
-			if tc.cut {
-				proxy.Cut()
-				proxy.Resume()
-			}
-			for _, ctx := range held {
-				require.ErrorIs(t, cause(t, ctx), rpctypes.ErrAuthFailed)
-			}
-			var closing sync.WaitGroup
-			for _, s := range all {
-				closing.Go(func() { assert.Error(t, s.Close()) })
-			}
-			closing.Wait()
-			require.Less(t, float64(logins.Load()), tc.early+2*time.Since(began).Seconds())
-		})
+		t.Run(name, func(t *testing.T) { virtual.Run(t, virtual.Options{}, change.check) })
 	}
+}
+
+type passwordChange struct {
+	cut, wrapped bool
+	early        float64 // logins before the first refusal is known
+}
+
+func (change passwordChange) check(b *virtual.Bubble) {
+	t, admin, _ := remote(b)
+	require.NoError(t, etcdtest.EnableAuth(t.Context(), admin, "secret", etcdtest.Users{"guest": {"locks/"}}))
+	root, _ := meteredClient(b, "root", "secret")
+
+	cfg, cut := breakableConnectionTo(b, nil)
+	cfg.Username, cfg.Password = "guest", "secret"
+	c, logins := countingClient(t, cfg)
+	if change.wrapped {
+		c.Watcher = struct{ clientv3.Watcher }{c.Watcher}
+	}
+
+	const sessions, locksOfEach = 40, 3
+	var all []*concurrency.Session
+	var held []context.Context
+	for i := range sessions {
+		s := session(t, c, concurrency.WithTTL(shortTTL))
+		all = append(all, s)
+		for j := range locksOfEach {
+			m := concurrency.NewMutex(s, fmt.Sprintf("locks/%d-%d", i, j))
+			require.NoError(t, m.Lock(t.Context()))
+			held = append(held, m.Ctx())
+		}
+	}
+	etcdtest.Settle() // the locks are watched
+
+	began := time.Now()
+	_, err := root.UserChangePassword(t.Context(), "guest", "another")
+	require.NoError(t, err)
+	if change.cut {
+		cut()
+	}
+
+	for _, ctx := range held {
+		require.ErrorIs(t, cause(t, ctx), rpctypes.ErrAuthFailed)
+	}
+	var closing sync.WaitGroup
+	for _, s := range all {
+		closing.Go(func() { assert.Error(t, s.Close()) })
+	}
+	closing.Wait()
+	require.Less(t, float64(logins.Load()), change.early+2*time.Since(began).Seconds())
 }
 
 // countingLogins returns a client of the user that restrictedClient has created, and the number of its logins.
