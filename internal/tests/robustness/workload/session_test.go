@@ -64,7 +64,7 @@ func TestUnfoundedLosses_AfterASlowGrant(t *testing.T) {
 
 	plan.Pauses = true
 	assert.False(t, unfounded(49*time.Second, 52*time.Second, life+instant), "a pause has delayed the grant")
-	assert.True(t, unfounded(49*time.Second, 52*time.Second, life+2*instant), "no pause is that long")
+	assert.True(t, unfounded(49*time.Second, 52*time.Second, life+2*instant), "that is beyond the allowance")
 }
 
 // expiringHost is a host whose leases all have the same time left.
