@@ -21,12 +21,9 @@ func TestMain(m *testing.M) {
 	flag.Parse()
 	etcdtest.Economize()
 	// Most tests wait for a lease or an answer, so more of them can run in parallel than there are processors.
-	// The flag -parallel takes precedence.
 	fuzzing := flag.Lookup("test.fuzz").Value.String() != "" // each worker has a server of its own
-	given := false
-	flag.Visit(func(f *flag.Flag) { given = given || f.Name == "test.parallel" })
-	if !fuzzing && !given {
-		flag.Set("test.parallel", "12")
+	if !fuzzing {
+		etcdtest.SetDefaultParallel(12)
 	}
 	goleak.VerifyTestMain(suite{m}, etcdtest.IgnoreServer()...)
 }

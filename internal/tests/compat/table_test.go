@@ -204,13 +204,7 @@ const parallel = 40
 func TestMain(m *testing.M) {
 	flag.Parse()
 	etcdtest.Economize()
-	set := false
-	flag.Visit(func(f *flag.Flag) { set = set || f.Name == "test.parallel" })
-	if !set {
-		if err := flag.Set("test.parallel", fmt.Sprint(parallel)); err != nil {
-			panic(err)
-		}
-	}
+	etcdtest.SetDefaultParallel(parallel)
 	code := m.Run()
 	closeClusters()
 	os.Exit(code)
