@@ -118,3 +118,10 @@ func TestLogin_AuthenticationIsTurnedOffDuringAnOutage(t *testing.T) {
 	proxy.Heal()
 	require.NoError(t, call.Wait(t))
 }
+
+// countingLogins returns a client of the user that restrictedClient has created, and the number of its logins.
+func countingLogins(t *testing.T, endpoint string) (*clientv3.Client, *atomic.Int64) {
+	cfg := etcdtest.ClientConfig(endpoint)
+	cfg.Username, cfg.Password = "guest", "secret"
+	return countingClient(t, cfg)
+}

@@ -84,13 +84,6 @@ func (change passwordChange) check(b *virtual.Bubble) {
 	require.Less(t, float64(logins.Load()), change.early+2*time.Since(began).Seconds())
 }
 
-// countingLogins returns a client of the user that restrictedClient has created, and the number of its logins.
-func countingLogins(t *testing.T, endpoint string) (*clientv3.Client, *atomic.Int64) {
-	cfg := etcdtest.ClientConfig(endpoint)
-	cfg.Username, cfg.Password = "guest", "secret"
-	return countingClient(t, cfg)
-}
-
 // countingClient returns a client with the configuration, and the number of its logins.
 func countingClient(t *testing.T, cfg clientv3.Config) (*clientv3.Client, *atomic.Int64) {
 	logins := new(atomic.Int64)
