@@ -228,7 +228,7 @@ func (c *Cluster) Stop(i int) {
 // majority a member can't, and Restart returns once it has started.
 func (c *Cluster) Restart(i int) error {
 	c.Stop(i)
-	if err := c.launch(i); err != nil {
+	if err := c.Launch(i); err != nil {
 		return fmt.Errorf("etcdtest: restart member %d: %w", i, err)
 	}
 	if len(c.runningMembers()) <= len(c.members)/2 {
@@ -248,7 +248,7 @@ func (c *Cluster) Mend() error {
 		if slices.Contains(running, i) {
 			continue
 		}
-		if err := c.launch(i); err != nil {
+		if err := c.Launch(i); err != nil {
 			return fmt.Errorf("etcdtest: mend member %d: %w", i, err)
 		}
 	}
@@ -509,7 +509,7 @@ func (c *Cluster) start() error {
 		}
 	}
 	for i := range c.members {
-		if err := c.launch(i); err != nil {
+		if err := c.Launch(i); err != nil {
 			return err
 		}
 	}
@@ -540,8 +540,8 @@ func (c *Cluster) connect() error {
 	return nil
 }
 
-// launch starts the server of member i.
-func (c *Cluster) launch(i int) error {
+// Launch starts the server of member i, which must not be running. It does not wait until that is ready.
+func (c *Cluster) Launch(i int) error {
 	var srv server
 	var err error
 	if c.Embedded() {

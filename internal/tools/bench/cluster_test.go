@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
@@ -26,6 +27,7 @@ var (
 // cluster is the parent's view of a [Host].
 type cluster struct {
 	host     *rpc.Client
+	process  *os.Process
 	admin    *clientv3.Client // without added latency
 	user     string           // empty without authentication
 	password string           // of all users
@@ -42,7 +44,7 @@ func startCluster(b *testing.B, s Setup) cluster {
 	out, err := cmd.StdoutPipe()
 	require.NoError(b, err)
 	require.NoError(b, cmd.Start())
-	c := cluster{host: rpc.NewClient(pipes{out, in})}
+	c := cluster{host: rpc.NewClient(pipes{out, in}), process: cmd.Process}
 	b.Cleanup(func() { require.NoError(b, errors.Join(c.host.Close(), cmd.Wait())) })
 
 	var endpoints []string
@@ -77,8 +79,9 @@ func (c cluster) route(b *testing.B, target string) string {
 	return strings.TrimPrefix(target, "http://")
 }
 
-func (c cluster) client(b *testing.B) *clientv3.Client {
+func (c cluster) client(b *testing.B, opts ...grpc.DialOption) *clientv3.Client {
 	config := etcdtest.ClientConfig()
+	config.DialOptions = append(config.DialOptions, opts...)
 	config.Username, config.Password = c.user, c.password
 	for _, endpoint := range c.admin.Endpoints() {
 		config.Endpoints = append(config.Endpoints, c.route(b, endpoint))
@@ -87,6 +90,18 @@ func (c cluster) client(b *testing.B) *clientv3.Client {
 	require.NoError(b, err)
 	b.Cleanup(func() { client.Close() })
 	return client
+}
+
+// pause stops all members for a while, as a stalled host does.
+func (c cluster) pause(b *testing.B, length time.Duration) {
+	require.NoError(b, etcdtest.Suspend(c.process))
+	time.Sleep(length)
+	require.NoError(b, etcdtest.Resume(c.process))
+}
+
+// restart returns when a single member serves requests again.
+func (c cluster) restart(b *testing.B, downtime time.Duration) {
+	require.NoError(b, c.host.Call("Host.Restart", downtime, nil))
 }
 
 // reset deletes all keys and their history, which would slow down the next library.

@@ -63,6 +63,19 @@ func (h *Host) Start(s Setup, endpoints *[]string) (err error) {
 	return err
 }
 
+// Restart stops the only member, and starts it again after the downtime. It returns when the member has a leader.
+func (h *Host) Restart(downtime time.Duration, _ *struct{}) error {
+	h.cluster.Stop(0)
+	time.Sleep(downtime)
+	if err := h.cluster.Launch(0); err != nil {
+		return err
+	}
+
+	// A request would wait behind the logins of the fleet.
+	<-h.cluster.Running(0).ReadyNotify()
+	return nil
+}
+
 // Route describes a proxy.
 type Route struct {
 	Target string
