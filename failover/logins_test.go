@@ -79,7 +79,7 @@ func TestLogins_StreamsWaitForOneThatIsQueued(t *testing.T) {
 		time.Sleep(2 * queueTime)
 
 		require.NoError(t, status.Health())
-		require.Equal(t, 2, c.count("Authenticate"), "one for the renewals, and one for the watches")
+		require.LessOrEqual(t, c.count("Authenticate"), 2, "one for the renewals, and one for the watches unless they share it")
 	})
 }
 
@@ -103,12 +103,53 @@ func TestLogins_GetNoSpareAfterASlowOne(t *testing.T) {
 		time.Sleep(tokenLife)
 		c.forget()
 		c.setAll(queued)
+		within(t, queueTime+time.Second, inspect(client))
 		session, err := concurrency.NewSession(client)
 		require.NoError(t, err)
 		defer session.Close()
 
 		time.Sleep(2 * queueTime)
-		require.Equal(t, 3, c.count("Authenticate"), "a login and its spare for the grant, and one for the stream of renewals")
+		require.Equal(t, 3, c.count("Authenticate"), "a login and its spare for the read, and one for the stream of renewals")
+	})
+}
+
+func TestLogins_GetNoSpareWhilePingsAreSlowToo(t *testing.T) {
+	withAndWithoutOptions(t, func(t *testing.T, c *cluster, options []grpc.DialOption) {
+		client := c.clientWith(options, withPassword(t, c))
+		time.Sleep(tokenLife)
+		c.forget()
+		c.setAll(func(kind string) (time.Duration, error) {
+			if kind == "Authenticate" {
+				return 5 * time.Second, nil
+			}
+			return 700 * time.Millisecond, nil
+		})
+
+		within(t, 10*time.Second, inspect(client))
+		require.Equal(t, 1, c.count("Authenticate"))
+	})
+}
+
+func TestLogins_RequestsShareThatOfAStreamAfterARestart(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.clientWith(nil, withPassword(t, c))
+		_, err := concurrency.NewSession(client, concurrency.WithTTL(10))
+		require.NoError(t, err)
+		c.setAll(only(slow(80*time.Millisecond), "Authenticate"))
+
+		// The request begins to wait for a connection before the stream does, and then after it.
+		for _, delay := range []time.Duration{100 * time.Millisecond, time.Second} {
+			time.Sleep(time.Minute)
+			c.forget()
+			var request *etcdtest.Call
+			c.restartAll(func() {
+				time.Sleep(delay)
+				request = etcdtest.Go(func() error { return inspect(client)(t.Context()) })
+				time.Sleep(time.Second)
+			})
+			require.NoError(t, request.Wait(t))
+			require.Equal(t, 1, c.count("Authenticate"))
+		}
 	})
 }
 

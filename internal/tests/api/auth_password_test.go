@@ -64,7 +64,7 @@ func (change passwordChange) check(b *virtual.Bubble) {
 			held = append(held, m.Ctx())
 		}
 	}
-	etcdtest.Settle() // the locks are watched
+	time.Sleep(time.Second) // the locks are watched, and the pause after their first audit is over
 
 	began := time.Now()
 	_, err := root.UserChangePassword(t.Context(), "guest", "another")

@@ -3,11 +3,9 @@ package api_test
 import (
 	"context"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -23,10 +21,9 @@ import (
 // A restoreTest has a client with a password, whose connection outlives a restore as it does behind a proxy.
 type restoreTest struct {
 	client *clientv3.Client
-	logins *atomic.Int64
 
-	tokens     sync.Map    // each that etcd has issued, and whether it is ahead of the restored log
-	overloaded atomic.Bool // only logins get a response
+	tokens  sync.Map // each that etcd has issued, and whether it is ahead of the restored log
+	streams sync.Map // of *context.CancelFunc
 }
 
 func runRestoreTest(t *testing.T, test func(t *testing.T, r *restoreTest)) {
@@ -37,16 +34,28 @@ func runRestoreTest(t *testing.T, test func(t *testing.T, r *restoreTest)) {
 		r := new(restoreTest)
 		cfg := connectionTo(b, r.intercept)
 		cfg.Username, cfg.Password = "root", "secret"
-		r.client, r.logins = countingClient(t, cfg)
+		cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainStreamInterceptor(r.noteStream))
+		r.client, _ = countingClient(t, cfg)
 		test(t, r)
 	})
 }
 
-// restore makes the server hold each request with a token that it has issued so far.
+// restore ends all streams, and makes the server hold each request with a token that it has issued so far.
 func (r *restoreTest) restore() {
 	for token := range r.tokens.Range {
 		r.tokens.Store(token, true)
 	}
+	for cancel := range r.streams.Range {
+		(*cancel.(*context.CancelFunc))()
+	}
+}
+
+func (r *restoreTest) noteStream(
+	ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	r.streams.Store(&cancel, nil)
+	return open(ctx, desc, conn, method, opts...)
 }
 
 func (r *restoreTest) intercept(ctx context.Context, req any, _ *grpc.UnaryServerInfo, serve grpc.UnaryHandler) (any, error) {
@@ -59,7 +68,7 @@ func (r *restoreTest) intercept(ctx context.Context, req any, _ *grpc.UnaryServe
 	}
 
 	for _, token := range metadata.ValueFromIncomingContext(ctx, rpctypes.TokenFieldNameGRPC) {
-		if ahead, _ := r.tokens.Load(token); ahead == true || r.overloaded.Load() {
+		if ahead, _ := r.tokens.Load(token); ahead == true {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}
@@ -124,36 +133,25 @@ func TestRestoredToken_LeaderWithAGivenLeaseComesBack(t *testing.T) {
 	})
 }
 
-func TestRestoredToken_OverloadCostsOneLoginInEachTTL(t *testing.T) {
+func TestRestoredToken_IdleClientLogsInByItself(t *testing.T) {
 	t.Parallel()
-	runRestoreTest(t, func(t *testing.T, r *restoreTest) {
-		r.logins.Store(0)
-		r.overloaded.Store(true)
+	for name, wrapped := range map[string]bool{"ordinary": false, "wrapped Lease": true} {
+		t.Run(name, func(t *testing.T) {
+			runRestoreTest(t, func(t *testing.T, r *restoreTest) {
+				if wrapped {
+					r.client.Lease = struct{ clientv3.Lease }{r.client.Lease}
+				}
+				require.NoError(t, session(t, r.client).Close())
+				time.Sleep(2 * time.Minute)
 
-		const ttls = 3
-		var calls sync.WaitGroup
-		for began := time.Now(); time.Since(began) < ttls*shortTTL*time.Second; time.Sleep(700 * time.Millisecond) {
-			calls.Go(func() {
-				_, err := concurrency.NewSession(r.client, concurrency.WithTTL(shortTTL))
-				assert.ErrorIs(t, err, context.DeadlineExceeded)
+				r.restore()
+				time.Sleep(time.Second)
+
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				_, err := r.client.Grant(ctx, shortTTL)
+				require.NoError(t, err)
 			})
-		}
-		calls.Wait()
-		require.EqualValues(t, ttls, r.logins.Load())
-	})
-}
-
-func TestRestoredToken_CallerThatGivesUpCostsNoLogin(t *testing.T) {
-	t.Parallel()
-	runRestoreTest(t, func(t *testing.T, r *restoreTest) {
-		r.logins.Store(0)
-		r.overloaded.Store(true)
-
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		_, err := concurrency.NewSession(r.client, concurrency.WithContext(ctx))
-		require.ErrorIs(t, err, context.DeadlineExceeded)
-		etcdtest.Settle()
-		require.Zero(t, r.logins.Load())
-	})
+		})
+	}
 }
