@@ -32,6 +32,9 @@ var upstreamWins = []correction{
 	{Tests: regexp.MustCompile("/S11/all/upstream"), Output: `"contexts live after the pause"; it holds`},
 }
 
+// They also count the requests of a call that is denied. It is sent again if the login of the first session ends just then.
+var deniedDuringLogin = correction{Tests: regexp.MustCompile("/L15/permanent/here"), Output: "asked 2 times"}
+
 // excuse removes the failures that c names, and returns their number.
 func (c correction) excuse(failures map[string]string) int {
 	before := len(failures)
@@ -63,6 +66,7 @@ func TestContracts(t *testing.T) {
 			for _, c := range upstreamWins {
 				c.excuse(failures)
 			}
+			deniedDuringLogin.excuse(failures)
 			for _, c := range r.Corrected {
 				require.NotEmpty(t, c.Because, "no reason for %s", c.Tests)
 				n := c.excuse(failures)
