@@ -32,8 +32,13 @@ var upstreamWins = []correction{
 	{Tests: regexp.MustCompile("/S11/all/upstream"), Output: `"contexts live after the pause"; it holds`},
 }
 
-// They also count the requests of a call that is denied. It is sent again if the login of the first session ends just then.
-var deniedDuringLogin = correction{Tests: regexp.MustCompile("/L15/permanent/here"), Output: "asked 2 times"}
+// Two of their tests count requests just after a client's first session, and so race with the login of its standing stream.
+var firstLoginInterferes = []correction{
+	// A request that is denied during a login is sent again.
+	{Tests: regexp.MustCompile("/L15/permanent/here"), Output: "asked 2 times"},
+	// The login replaces the token that the test has made invalid.
+	{Tests: regexp.MustCompile("^TestPassword_CallsWithoutTheOptionsOutlastALoginThatIsStuck"), Output: `"0" is not greater than "1"`},
+}
 
 // excuse removes the failures that c names, and returns their number.
 func (c correction) excuse(failures map[string]string) int {
@@ -63,10 +68,9 @@ func TestContracts(t *testing.T) {
 				t.Logf("%s is not run: %s", r.Obsolete.Tests, r.Obsolete.Because)
 			}
 			failures := r.runContract(t)
-			for _, c := range upstreamWins {
+			for _, c := range slices.Concat(upstreamWins, firstLoginInterferes) {
 				c.excuse(failures)
 			}
-			deniedDuringLogin.excuse(failures)
 			for _, c := range r.Corrected {
 				require.NotEmpty(t, c.Because, "no reason for %s", c.Tests)
 				n := c.excuse(failures)
