@@ -40,11 +40,17 @@ func runRestoreTest(t *testing.T, test func(t *testing.T, r *restoreTest)) {
 	})
 }
 
-// restore ends all streams, and makes the server hold each request with a token that it has issued so far.
-func (r *restoreTest) restore() {
+// holdTokens makes the server hold each request with a token that it has issued so far. That is all that a client sees
+// of a restore if the former members hang.
+func (r *restoreTest) holdTokens() {
 	for token := range r.tokens.Range {
 		r.tokens.Store(token, true)
 	}
+}
+
+// restore also ends all streams.
+func (r *restoreTest) restore() {
+	r.holdTokens()
 	for cancel := range r.streams.Range {
 		(*cancel.(*context.CancelFunc))()
 	}
@@ -67,13 +73,17 @@ func (r *restoreTest) intercept(ctx context.Context, req any, _ *grpc.UnaryServe
 		return resp, err
 	}
 
-	for _, token := range metadata.ValueFromIncomingContext(ctx, rpctypes.TokenFieldNameGRPC) {
+	md, _ := metadata.FromIncomingContext(ctx)
+	for _, token := range md.Get(rpctypes.TokenFieldNameGRPC) {
 		if ahead, _ := r.tokens.Load(token); ahead == true {
-			<-ctx.Done()
-			return nil, ctx.Err()
+			md.Set(rpctypes.TokenFieldNameGRPC, token+"000000") // its end is the index
 		}
 	}
-	return serve(ctx, req)
+	resp, err := serve(metadata.NewIncomingContext(ctx, md), req)
+	if ctx.Err() != nil {
+		return nil, ctx.Err() // etcd rejects the token now, but over a network that comes too late
+	}
+	return resp, err
 }
 
 func TestRestoredToken_SessionsComeBack(t *testing.T) {
@@ -99,10 +109,15 @@ func TestRestoredToken_SessionsComeBack(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			runRestoreTest(t, func(t *testing.T, r *restoreTest) {
-				r.restore()
-				ctx, cancel := context.WithTimeout(t.Context(), 3*shortTTL*time.Second)
-				defer cancel()
-				require.NoError(t, call(ctx, r.client))
+				// The first session opens a stream, which logs in. The second finds that stream open.
+				for _, limit := range []time.Duration{shortTTL * time.Second, 3 * shortTTL * time.Second} {
+					r.holdTokens()
+					ctx, cancel := context.WithTimeout(t.Context(), limit)
+					defer cancel()
+					require.NoError(t, call(ctx, r.client))
+					require.NoError(t, ctx.Err())
+					etcdtest.Settle()
+				}
 			})
 		})
 	}
@@ -125,7 +140,7 @@ func TestRestoredToken_LeaderWithAGivenLeaseComesBack(t *testing.T) {
 			}
 
 			time.Sleep(time.Second) // the streams open and log in
-			r.restore()
+			r.holdTokens()
 			return e.Session().CloseContext(cancelled()) // ends the session and leaves its lease, as an outage does
 		}
 		require.NoError(t, concurrency.RunLeader(ctx, r.client, "leader", "", work, concurrency.WithLease(given.ID)))
