@@ -24,5 +24,6 @@ func Wait(ctx context.Context, client *v3.Client, key string) error {
 		}
 		return nil
 	}
-	return readUntilAnswered(ctx, client, untilOpen, lease.MaxFailoverTimeout)
+	_, err := txn.Run(client, untilOpen, readOptions(ctx, client, lease.MaxFailoverTimeout))
+	return err
 }

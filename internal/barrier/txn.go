@@ -9,7 +9,6 @@ import (
 	"example.com/etcd/concurrency/internal/contexts"
 	"example.com/etcd/concurrency/internal/lease"
 	"example.com/etcd/concurrency/internal/perclient"
-	"example.com/etcd/concurrency/internal/retry"
 	"example.com/etcd/concurrency/internal/txn"
 )
 
@@ -18,7 +17,10 @@ func (d *Double) read(ctx context.Context, apply func(*txn.Attempt) error, prefe
 	l := d.session.MustLease()
 	bound, cancel := contexts.Join(ctx, l.Lost())
 	defer cancel()
-	err := readUntilAnswered(bound, l.Client(), apply, l.FailoverTimeout(), prefetch...)
+
+	options := readOptions(bound, l.Client(), l.FailoverTimeout())
+	options.Prefetch = prefetch
+	_, err := txn.Run(l.Client(), apply, options)
 	switch {
 	case err == nil:
 		return nil
@@ -40,32 +42,18 @@ func (d *Double) writeIf(ctx context.Context, cmps []v3.Cmp, op v3.Op) (written 
 	return err == nil && resp.Succeeded, err
 }
 
-// readUntilAnswered runs a transaction that writes nothing until it succeeds, apply returns an
+// readOptions are those of a transaction that writes nothing. It runs until it succeeds, its function returns an
 // error or etcd a permanent one, or ctx or the client ends.
-func readUntilAnswered(
-	ctx context.Context, client *v3.Client, apply func(*txn.Attempt) error,
-	failoverTimeout time.Duration, prefetch ...string,
-) error {
-	for n := 0; ; n++ {
-		state := perclient.Of(client)
-		state.Conn.Connect()
-		_, err := txn.Run(client, apply, txn.Options{
-			Level:           txn.SerializableSnapshot,
-			Ctx:             ctx,
-			Prefetch:        prefetch,
-			FailoverTimeout: failoverTimeout,
-			Conn:            state.Conn,
-			Watches:         state.Watches,
-			Contention:      &state.Contention,
-		})
-		if err == nil || ctx.Err() != nil {
-			return err
-		}
-
-		clientClosed := err == context.Canceled
-		if clientClosed || !perclient.Of(client).Conn.Retriable(err) {
-			return err
-		}
-		retry.Pause(ctx, n)
+func readOptions(ctx context.Context, client *v3.Client, failoverTimeout time.Duration) txn.Options {
+	state := perclient.Of(client)
+	return txn.Options{
+		Level:           txn.SerializableSnapshot,
+		Ctx:             ctx,
+		FailoverTimeout: failoverTimeout,
+		Patient:         true,
+		SeesDeletion:    true,
+		Conn:            state.Conn,
+		Watches:         state.Watches,
+		Contention:      &state.Contention,
 	}
 }

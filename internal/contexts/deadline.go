@@ -9,7 +9,7 @@ import (
 // has two effects: gRPC refuses to send each request with it, and [context.WithTimeout] starts no timer on it.
 
 // WithoutPastDeadline returns a context that ends with ctx, but has no deadline if that of ctx has passed.
-// It makes no difference to an ordinary context, which has ended by then or is about to.
+// An ordinary context ends a moment after its deadline, and a request may still be sent in that moment.
 func WithoutPastDeadline(ctx context.Context) context.Context {
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= 0 {
 		return withoutDeadline{ctx}

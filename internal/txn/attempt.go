@@ -49,9 +49,21 @@ type retryState struct {
 	blocked             time.Duration // by Retry, before the next attempt
 }
 
-// snapshot is a part of the store at one revision. The first read of an attempt sets the revision, unless the
-// attempt starts with a snapshot: the response to a commit that conflicted, the events of a watch, or the
-// result of another transaction of this client.
+// snapshot is a part of the store at one revision, as a read through client.KV with the transaction's own metadata would
+// have returned it. It has to be true, because the commit compares only revisions, and a function that fails or
+// only reads has no commit at all. These are all its sources:
+//
+//   - The attempt's own reads. The first is linearizable and sets the revision, and the others ask for that revision.
+//     See [Attempt.load].
+//   - The response to its own commit that has conflicted. The Else of that request has read all of it at the revision
+//     of the response. See [Attempt.conflict].
+//   - What another transaction has left in the queue: such a response, or the [Attempt.result] of a commit, whose
+//     comparisons have proven its reads to hold up to its writes. Both transactions have the same client and scope, see
+//     [queueKey], and only a state that is newer than the attempt's own counts. See [Attempt.awaitTurn].
+//   - For a barrier that waits for one key, the event of its deletion. That proves that the key was absent at the revision
+//     of the event, whichever other events were lost. See [waiter.after].
+//
+// Nothing else is taken from events, because a watch can lose some, and bypasses client.KV.
 type snapshot struct {
 	header *pb.ResponseHeader // nil: nothing was read yet
 	known  cache

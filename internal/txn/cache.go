@@ -3,7 +3,6 @@ package txn
 import (
 	"cmp"
 	"iter"
-	"maps"
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -135,36 +134,6 @@ func (c *cache) fill(s span) {
 	}
 	s.kvs = slices.Clip(s.kvs) // the answer's own slice must not be appended to
 	c.spans.set(s.begin, &s)
-}
-
-// clone returns a cache that [cache.set] can change.
-func (c *cache) clone() cache {
-	copied := newCache()
-	maps.Copy(copied.keys, c.keys)
-	for _, s := range c.spans.all() {
-		copied.spans.set(s.begin, &span{s.Interval, s.rev, slices.Clone(s.kvs)})
-	}
-	return copied
-}
-
-// set replaces the entry of a key, if anything was known of the key before.
-func (c *cache) set(key string, kv *mvccpb.KeyValue) {
-	if _, known := c.keys[key]; known {
-		c.keys[key] = kv
-	}
-	s := c.spanAt(key)
-	if s == nil {
-		return
-	}
-	i, found := search(s.kvs, key)
-	switch {
-	case kv == nil && found:
-		s.kvs = slices.Delete(s.kvs, i, i+1)
-	case kv != nil && found:
-		s.kvs[i] = kv
-	case kv != nil:
-		s.kvs = slices.Insert(s.kvs, i, kv)
-	}
 }
 
 // cut returns the part of the span that lies in an interval. It shares the slice of the span.

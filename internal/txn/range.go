@@ -38,7 +38,6 @@ func (a *Attempt) prefetch() {
 // 0. The caller owns the slice, but not the entries.
 func (a *Attempt) scan(iv Interval, n int, rev int64) []*mvccpb.KeyValue {
 	needed := a.view.needed(iv, n)
-	a.remember(query{iv, needed})
 
 	found := 0
 	for rest := iv; ; {
@@ -52,6 +51,7 @@ func (a *Attempt) scan(iv Interval, n int, rev int64) []*mvccpb.KeyValue {
 		found += a.view.stored.count(head)
 		enough := n > 0 && found >= needed
 		if enough || head.end == iv.end {
+			a.remember(query{iv, needed})
 			return a.view.first(iv, n)
 		}
 		rest.begin = head.end
@@ -108,19 +108,31 @@ func (a *Attempt) fromSnapshot(gap Interval, n int) *span {
 	return a.ahead.spanAt(gap.begin)
 }
 
-// remember notes that the function has asked for an interval, so that a commit that conflicts can read it
-// again. Of intervals with the same begin the longest is enough.
+// remember notes that the function has read an interval, so that a commit that conflicts can read it again.
 func (a *Attempt) remember(q query) {
 	if earlier, ok := a.queries[q.begin]; ok {
-		q.end = maxEnd(q.end, earlier.end)
-		if q.limit == 0 || earlier.limit == 0 {
-			q.limit = 0
-		} else {
-			q.limit = max(q.limit, earlier.limit)
-		}
+		q = a.merge(q, earlier)
 	}
 	if a.queries == nil {
 		a.queries = map[string]query{}
 	}
 	a.queries[q.begin] = q
+}
+
+// merge returns one query for what two with the same begin have read.
+func (a *Attempt) merge(long, short query) query {
+	if !long.covers(short.Interval) {
+		long, short = short, long
+	}
+
+	switch {
+	case long.limit == 0:
+	case short.limit > 0:
+		long.limit = max(long.limit, short.limit)
+	case short.end == long.end:
+		long.limit = 0
+	default: // one more key shows that the short interval has no others
+		long.limit = max(long.limit, a.view.stored.count(short.Interval)+1)
+	}
+	return long
 }

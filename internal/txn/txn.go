@@ -15,11 +15,14 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	v3 "go.etcd.io/etcd/client/v3"
 
+	"example.com/etcd/concurrency/internal/contexts"
 	"example.com/etcd/concurrency/internal/retry"
 	"example.com/etcd/concurrency/internal/watch"
 )
@@ -61,6 +64,10 @@ type Options struct {
 	MaxConflicts    int           // 0: any number
 	FailoverTimeout time.Duration // for how long a blocked transaction may miss a change
 
+	// Only barriers set these.
+	Patient      bool // reads are retried without a limit
+	SeesDeletion bool // a function that waits for one key sees it deleted, even if it is put again at once
+
 	OnAttempt func(Report)                 // called after every attempt; may be nil
 	OnRetry   func(context.Context, error) // called when a request is sent again; may be nil
 
@@ -80,7 +87,7 @@ type Report struct {
 // Run runs apply until an attempt commits, and returns the response to the commit.
 func Run(client *v3.Client, apply func(*Attempt) error, o Options) (*v3.TxnResponse, error) {
 	deadline, _ := o.Ctx.Deadline()
-	contender := &contender{Contention: o.Contention, deadline: deadline}
+	contender := &contender{Contention: o.Contention, scope: contexts.ScopeOf(o.Ctx), deadline: deadline}
 	defer contender.leave()
 
 	state := retryState{batch: cmp.Or(o.MaxOps, defaultBatch), page: defaultPage, contender: contender}
@@ -177,10 +184,18 @@ func (a *Attempt) conflictKeys() (keys []string) {
 	return slices.Compact(keys)
 }
 
-// abbreviate lists the first names and counts the others.
+// abbreviate lists the first names and counts the others. It quotes those that are not plain text.
 func abbreviate(names []string) string {
 	const shown = 10
-	text := strings.Join(names[:min(shown, len(names))], ", ")
+	var texts []string
+	for _, name := range names[:min(shown, len(names))] {
+		if !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !strconv.IsPrint(r) }) {
+			name = strconv.Quote(name)
+		}
+		texts = append(texts, name)
+	}
+
+	text := strings.Join(texts, ", ")
 	if more := len(names) - shown; more > 0 {
 		text += fmt.Sprintf(" and %d more", more)
 	}

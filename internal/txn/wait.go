@@ -70,7 +70,7 @@ func (a *Attempt) wait() (err error) {
 	return err
 }
 
-// change returns when something has changed. If the events show what exactly, it returns the new state.
+// change returns when something has changed, with the snapshot for the next attempt.
 func (w *waiter) change(ctx context.Context) (snapshot, error) {
 	watcher := w.watch(ctx)
 	defer watcher.Stop()
@@ -117,7 +117,7 @@ func (w *waiter) handle(resp v3.WatchResponse) (next snapshot, changed bool, err
 		if last <= w.rev {
 			return snapshot{}, false, nil
 		}
-		return w.apply(resp, last), true, nil
+		return w.after(resp), true, nil
 	}
 	if watch.Contradicted(resp) {
 		return snapshot{}, true, nil
@@ -158,24 +158,15 @@ func (w *waiter) compare() (changed bool, err error) {
 	return false, nil
 }
 
-// apply returns the read set with the events applied to it, so that the next attempt need not read. With
-// several watches there is no common revision, and it returns nothing.
-func (w *waiter) apply(resp v3.WatchResponse, last int64) snapshot {
-	if len(w.watched) > 1 || !w.options.Level.Snapshot {
+// after returns the [snapshot] of the attempt that follows the events. Usually it is empty, so that all is read again.
+func (w *waiter) after(resp v3.WatchResponse) snapshot {
+	last := resp.Events[len(resp.Events)-1]
+	oneKey := len(w.watched) == 1 && w.reads.spans.empty()
+	if !w.options.SeesDeletion || !oneKey || last.Type != v3.EventTypeDelete {
 		return snapshot{}
 	}
-	known := w.reads.clone()
-	for _, s := range known.spans.all() {
-		s.rev = last
-	}
-	for _, ev := range resp.Events {
-		switch {
-		case ev.Kv.ModRevision <= w.rev:
-		case ev.Type == v3.EventTypeDelete:
-			known.set(string(ev.Kv.Key), nil)
-		default:
-			known.set(string(ev.Kv.Key), ev.Kv)
-		}
-	}
-	return snapshot{watch.HeaderOf(resp, last), known}
+
+	known := newCache()
+	known.keys[w.watched[0].begin] = nil
+	return snapshot{watch.HeaderOf(resp, last.Kv.ModRevision), known}
 }

@@ -90,19 +90,19 @@ func (silentWatcher) Watch(ctx context.Context, _ string, _ ...v3.OpOption) v3.W
 
 // Each of two watches delivers what has happened to its own part. The other part may have changed before.
 func TestEventsOfOneOfSeveralWatchesAreNoSnapshot(t *testing.T) {
-	put := &v3.Event{Kv: &mvccpb.KeyValue{Key: []byte("a"), ModRevision: 9}}
-	resp := v3.WatchResponse{Header: &pb.ResponseHeader{Revision: 9}, Events: []*v3.Event{put}}
+	deletion := &v3.Event{Type: v3.EventTypeDelete, Kv: &mvccpb.KeyValue{Key: []byte("a"), ModRevision: 9}}
+	resp := v3.WatchResponse{Header: &pb.ResponseHeader{Revision: 9}, Events: []*v3.Event{deletion}}
 	for n, whole := range map[int]bool{1: true, 2: false} {
-		a := &Attempt{options: Options{Level: Serializable}, reads: newCache()}
-		a.reads.insert(span{Interval{"", unbounded}, 5, nil})
-		w := &waiter{Attempt: a, watched: make([]query, n), rev: 5}
+		a := &Attempt{options: Options{Level: Serializable, SeesDeletion: true}, reads: newCache()}
+		watched := []query{{Interval: Interval{begin: "a"}}, {Interval: Interval{begin: "b"}}}
+		w := &waiter{Attempt: a, watched: watched[:n], rev: 5}
 		next, changed, err := w.handle(resp)
 		require.NoError(t, err)
 		require.True(t, changed)
 		require.Equal(t, whole, next.header != nil)
 		if kv, known := next.known.get("a"); whole {
 			require.True(t, known)
-			require.EqualValues(t, 9, kv.ModRevision)
+			require.Nil(t, kv)
 			require.EqualValues(t, 9, next.header.Revision)
 		}
 		w.rev = 9

@@ -1,0 +1,42 @@
+package contexts
+
+import (
+	"context"
+	"fmt"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/metadata"
+)
+
+// A Scope names the gRPC metadata of a call that may be credentials or routing. Calls with different scopes may see
+// different data, so they share neither streams nor values. It is empty if there is no such metadata.
+type Scope string
+
+// tracingKeys name metadata that only describes one request.
+var tracingKeys = []string{
+	"traceparent", "tracestate", "baggage", "grpc-trace-bin", "grpc-tags-bin", "uber-trace-id",
+	"b3", "x-b3-traceid", "x-b3-spanid", "x-b3-parentspanid", "x-b3-sampled", "x-b3-flags",
+	"x-amzn-trace-id", "x-cloud-trace-context", "x-request-id", "request-id", "x-correlation-id",
+}
+
+// ScopeOf returns the scope of requests with ctx.
+func ScopeOf(ctx context.Context) Scope {
+	md := UntracedMetadata(ctx)
+	delete(md, rpctypes.MetadataRequireLeaderKey)
+	if len(md) == 0 {
+		return ""
+	}
+	return Scope(fmt.Sprintf("%q", map[string][]string(md)))
+}
+
+// UntracedMetadata returns a copy of the gRPC metadata of ctx without the keys of tracing, or nil if ctx has none.
+func UntracedMetadata(ctx context.Context) metadata.MD {
+	md, ok := metadata.FromOutgoingContext(ctx)
+	if !ok {
+		return nil
+	}
+	for _, key := range tracingKeys {
+		delete(md, key)
+	}
+	return md
+}
