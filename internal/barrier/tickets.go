@@ -56,7 +56,7 @@ func (d *Double) readTickets(ctx context.Context, opts ...v3.OpOption) (*v3.GetR
 }
 
 // untilDeparted waits until all tickets up to the revision last are gone. It returns
-// [lease.ErrSessionExpired] if mine, unless it is the zero ticket, is gone before.
+// [lock.ErrKeyDeleted] if mine, unless it is the zero ticket, is gone before.
 //
 // It waits for one ticket at a time, alternating between the first and the last key. That takes two
 // steps if the participants leave in the order of their keys or in reverse, and about ln(n) steps if
@@ -69,7 +69,7 @@ func (d *Double) untilDeparted(ctx context.Context, last int64, mine lock.Ticket
 		}
 		err = d.read(ctx, func(stm *txn.Attempt) error {
 			if mine != (lock.Ticket{}) && !ticketExists(stm, mine) {
-				return lease.ErrSessionExpired
+				return lock.ErrKeyDeleted
 			}
 			if ticketExists(stm, other) {
 				stm.Retry()

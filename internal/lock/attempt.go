@@ -67,10 +67,12 @@ func (a *attempt) join(ctx context.Context) (err error) {
 }
 
 // fail records what the error of a join or a wait says about the attempt's key, and returns the error for the caller.
+//
+// Up to here, [ErrKeyDeleted] means that a server has shown the key to be gone, and [lease.ErrSessionExpired] that the
+// session has given up its lease, whose keys may still exist. As with upstream, callers get the latter for both.
 func (a *attempt) fail(ctx context.Context, err error) error {
-	// As with upstream, this error means that either the lease or only the key is lost. Others say nothing about the key.
-	if err != lease.ErrSessionExpired {
-		return err
+	if err != ErrKeyDeleted && err != lease.ErrSessionExpired {
+		return err // it says nothing about the key
 	}
 
 	if !a.mustDeleteDespiteLoss() {

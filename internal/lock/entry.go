@@ -96,7 +96,7 @@ func (e *Entry) Wait(ctx context.Context, waiting func(ahead Ticket)) (err error
 func (e *Entry) Confirm(ctx context.Context) error {
 	r := batch.Alone(ctx, e.call(e.txn.then(), e.queue.mine.guard()))
 	if r.Refused {
-		r.Err = lease.ErrSessionExpired
+		r.Err = ErrKeyDeleted
 	}
 	if r.Err != nil {
 		return e.fail(ctx, r.Err)

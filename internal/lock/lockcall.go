@@ -6,7 +6,6 @@ import (
 	"errors"
 
 	"example.com/etcd/concurrency/internal/hooks"
-	"example.com/etcd/concurrency/internal/lease"
 )
 
 // A lockCall is one call of a handle that asks for a lock or a leadership.
@@ -15,6 +14,7 @@ type lockCall struct {
 	sharesRef  bool // see [ref]
 	trace      *hooks.Acquisition
 	lastTicket Ticket // that it had when it finished
+	keyDeleted bool   // it has failed because a server has shown its key to be gone
 
 	// onWait, if not nil, is called with the revision of the ticket when the call begins to wait, and
 	// with 0 when it stops.
@@ -29,7 +29,7 @@ var errTicketEnded = errors.New("concurrency: the ticket has ended")
 // joins again. If run fails, it deletes the ticket, unless other handles hold it or wait with it. It returns
 //
 //   - rpctypes.ErrLeaseNotFound if the lease was lost before the call;
-//   - [lease.ErrSessionExpired] if the ticket or the lease is lost during the wait;
+//   - lease.ErrSessionExpired if the ticket or the lease is lost during the wait;
 //   - [ErrLocked] if the call may not wait, and the lock is taken;
 //   - ctx.Err(), the error of take, or a permanent error of etcd.
 //
@@ -50,6 +50,7 @@ func (c *lockCall) run(ctx context.Context, take func() error) (err error) {
 			return nil
 		}
 		if !c.mustJoinAgain(failure) {
+			c.keyDeleted = failure == ErrKeyDeleted
 			return c.fail(ctx, failure)
 		}
 		c.queue = snapshot{}
@@ -110,5 +111,5 @@ func (c *lockCall) beginWait() (rev int64) {
 
 // mustJoinAgain reports whether the call has failed only because another handle has released its ticket.
 func (c *lockCall) mustJoinAgain(err error) bool {
-	return err == errTicketEnded || err == lease.ErrSessionExpired && c.lease().Err() == nil && c.session.wasReleased(c.queue.mine)
+	return err == errTicketEnded || err == ErrKeyDeleted && c.lease().Err() == nil && c.session.wasReleased(c.queue.mine)
 }

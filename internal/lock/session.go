@@ -50,7 +50,7 @@ func (s *Session) mustTable() *keyTable {
 }
 
 // Enter puts the session's key below the name, as for a lock, but calls wait instead of waiting to own
-// it. The key is deleted if wait fails, and otherwise when leave is called.
+// it. The key is deleted if wait fails, and otherwise when leave is called. wait returns [ErrKeyDeleted] if it finds the key gone.
 func (s *Session) Enter(ctx context.Context, name string, wait func(Ticket) error) (leave func(context.Context) error, err error) {
 	p := newParticipant(s, name)
 	c := &lockCall{attempt: attempt{participant: p, txn: p.lockJoin().withoutReads()}, sharesRef: true}

@@ -89,7 +89,7 @@ func (t *keyTable) canReserve(keys []string) bool {
 // the handle guards it.
 type suffixReservation struct {
 	participant participant // with the suffix; zero if none is reserved
-	calls       int         // that are asking for the lock with it
+	calls       int         // that are asking for the lock with it, or releasing it
 }
 
 // beginCall returns p with the suffix, which it reserves if there is none.

@@ -40,3 +40,42 @@ func TestSweeper_IsPromptAfterAnOutage(t *testing.T) {
 		require.Empty(t, etcdtest.Keys(t, l.outside, "locks/"))
 	})
 }
+
+func TestCleanup_HolderThatAsksAgainInAnOutageCanRelease(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, l := b.T(), lockTestIn(b, "lock")
+		require.NoError(t, l.mutex.Lock(t.Context()))
+
+		b.Server().Stop()
+		require.Equal(t, concurrency.ErrSessionExpired, l.mutex.TryLock(t.Context()))
+		require.NoError(t, l.mutex.Unlock(t.Context()))
+
+		require.NoError(t, b.Server().Start())
+		b.Sleep(5 * time.Second)
+		require.Empty(t, etcdtest.Keys(t, l.outside, "lock/"))
+	})
+}
+
+func TestCleanup_ThatHasGivenUpIsLeftToALaterSession(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, l := b.T(), lockTestIn(b, "lock", concurrency.WithTTL(10))
+		readers := []*concurrency.RWMutex{l.rw(), l.rw()}
+		for _, m := range readers {
+			require.NoError(t, m.RLock(t.Context()))
+		}
+
+		b.Server().Stop()
+		<-l.session.Done()
+		for _, m := range readers {
+			require.NoError(t, m.RUnlock(t.Context()))
+		}
+		require.Error(t, l.session.Close())
+		require.NoError(t, b.Server().Start())
+
+		m := concurrency.NewRWMutex(session(t, l.client, concurrency.WithLease(l.session.Lease())), "lock")
+		require.NoError(t, m.RLock(t.Context()))
+		require.NoError(t, m.RUnlock(t.Context()))
+		etcdtest.Settle()
+		require.Empty(t, etcdtest.Keys(t, l.outside, "lock/"))
+	})
+}

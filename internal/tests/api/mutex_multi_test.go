@@ -15,6 +15,7 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 // named are the names of the locks.
@@ -300,4 +301,31 @@ func TestMultiMutex_KeepsItsPlaceInFreeQueues(t *testing.T) {
 		require.NoError(t, m.Unlock(ctx))
 		require.NoError(t, promptly(t, next))
 	})
+}
+
+func TestMultiMutex_KeepsItsKeysUntilItsReleaseHasReturned(t *testing.T) {
+	for name, overlap := range map[string]func(*concurrency.MultiMutex, context.Context) error{
+		"Lock": (*concurrency.MultiMutex).Lock, "Unlock": (*concurrency.MultiMutex).Unlock,
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				t, l := b.T(), lockTestIn(b, "b")
+				first := concurrency.NewMultiMutex(l.session, "a", "b")
+				require.NoError(t, first.Lock(t.Context()))
+
+				gate := l.faults.Hold(fault.Txn, 1)
+				release := etcdtest.Go(func() error { return first.Unlock(t.Context()) })
+				<-gate.Reached()
+				require.ErrorIs(t, overlap(first, cancelled()), context.Canceled)
+
+				second := concurrency.NewMultiMutex(l.session, "b")
+				acquisition := etcdtest.Go(func() error { return second.Lock(t.Context()) })
+				etcdtest.Settle()
+				gate.Open()
+				require.NoError(t, release.Wait(t))
+				require.NoError(t, acquisition.Wait(t))
+				require.Equal(t, concurrency.ErrLocked, l.rival(t).TryLock(t.Context()))
+			})
+		})
+	}
 }

@@ -1,6 +1,8 @@
 package api_test
 
 import (
+	"context"
+	"fmt"
 	"testing"
 	"time"
 
@@ -57,4 +59,37 @@ func TestKeptWatch_NotForAnOrphanedSession(t *testing.T) {
 		etcdtest.Settle()
 		require.Empty(t, b.LibraryGoroutines())
 	})
+}
+
+// An orphaned session keeps no watch, and on a busy store each new one begins with a gap.
+func TestWaiter_WithoutAKeptWatchDoesNotPoll(t *testing.T) {
+	for name, lock := range map[string]func(*lockTest, context.Context) error{
+		"Mutex":  func(l *lockTest, ctx context.Context) error { return l.mutex.Lock(ctx) },
+		"reader": func(l *lockTest, ctx context.Context) error { return l.rw().RLock(ctx) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				t, l := b.T(), lockTestIn(b, "lock")
+				l.network.SetRoundTrip(virtual.RoundTrip{Min: 10 * time.Millisecond, Max: 10 * time.Millisecond})
+				putMany := func(prefix string, n int) {
+					for i := range n {
+						_, err := l.outside.Put(t.Context(), fmt.Sprint(prefix, i), "")
+						require.NoError(t, err)
+						time.Sleep(3 * time.Millisecond)
+					}
+				}
+				putMany("lock/a", 10)
+
+				l.session.Orphan()
+				call := etcdtest.Go(func() error { return lock(l, t.Context()) })
+				putMany("unrelated/", 100)
+				require.Equal(t, 2, l.faults.KV(), "the join, and a read for the gap")
+
+				for i := range 10 {
+					l.delete(t, fmt.Sprint("lock/a", i))
+				}
+				require.NoError(t, call.Wait(t))
+			})
+		})
+	}
 }
