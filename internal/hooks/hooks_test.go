@@ -72,3 +72,34 @@ func TestSlowHookDropsEvents(t *testing.T) {
 		require.Equal(t, append(slices.Repeat([]string{"renewed"}, maxHooksQueue), "acquired", "ended", "lost"), events)
 	})
 }
+
+func TestSlowHookKeepsDeletionsInPairs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		slow := make(chan struct{})
+		var events []string
+		trace := New(Funcs{
+			Renewed:    func(Event) { <-slow },
+			LeftBehind: func(e Event) { events = append(events, "left "+e.Key) },
+			CleanedUp:  func(e Event) { events = append(events, "cleaned "+e.Key) },
+		})
+		fail := func(key string) *Deletion {
+			d := trace.Deleting(Event{Key: key}, func() error { return nil })
+			d.Failed(context.DeadlineExceeded)
+			return d
+		}
+
+		early := fail("early")
+		for range maxHooksQueue {
+			trace.Renewed(time.Now(), time.Now())
+		}
+		time.Sleep(2 * hookTimeout)
+		late := fail("late")
+		early.End(true)
+
+		close(slow)
+		trace.Wait()
+		late.End(true)
+		trace.Wait()
+		require.Equal(t, []string{"left early", "cleaned early"}, events)
+	})
+}
