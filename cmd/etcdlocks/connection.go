@@ -16,6 +16,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"example.com/etcd/concurrency/failover"
 )
 
 // connection is a client that can tell why etcd did not respond. The client itself reports only the
@@ -38,6 +40,8 @@ func connect(ctx context.Context, spec clientv3.ConfigSpec) (*connection, error)
 	}
 	c := &connection{spec: spec, usesTLS: config.TLS != nil}
 	config.Context, config.Logger = ctx, zap.NewNop()
+	// The command is needed most while the cluster is in trouble.
+	config.DialOptions = append(config.DialOptions, failover.DialOptions()...)
 	config.DialOptions = append(config.DialOptions, grpc.WithChainUnaryInterceptor(c.noteOutcome))
 	if c.usesTLS {
 		c.noteCertRequests(config.TLS)

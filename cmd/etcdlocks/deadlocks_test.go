@@ -150,3 +150,19 @@ func TestFollow_ReaderThatWantsToWrite(t *testing.T) {
 	require.NoError(t, following.Wait(t))
 	require.ErrorIs(t, writer.Wait(t), context.Canceled)
 }
+
+func TestDeadlocks_LongQueueIsSearchedOnce(t *testing.T) {
+	g := graph{{}}
+	for i := range 1000 {
+		g = append(g, &call{callID: callID{lease: clientv3.LeaseID(i + 1)}, blockers: []blocker{{call: g[i]}}})
+	}
+
+	visitsOfHolder := 0
+	require.Empty(t, g.deadlocks(func(c *call) bool {
+		if c.holds() {
+			visitsOfHolder++
+		}
+		return true
+	}))
+	require.Equal(t, 1, visitsOfHolder)
+}

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -71,4 +72,21 @@ func TestEvict_PermitThatMayBeWaiting(t *testing.T) {
 	mustRun(t, "-evict", second, "-permits=2", "pool")
 	mustRun(t, "-evict", first, "pool")
 	require.Empty(t, etcdtest.Keys(t, client, "pool/"))
+}
+
+func TestEvict_WhileAMemberIsCutOff(t *testing.T) {
+	c := etcdtest.New(t, etcdtest.Members(3), etcdtest.PeerProxies())
+	t.Setenv("ETCDCTL_ENDPOINTS", strings.Join(c.Endpoints(), ","))
+	leader := c.Leader()
+	s := openSession(t, c.MemberClient(t, leader))
+	require.NoError(t, c.Isolate((leader+1)%3))
+
+	// Each run begins with a member at random.
+	for i := range 15 {
+		name := fmt.Sprint("locks/", i)
+		token := fmt.Sprint(hold(t, s, name).Rev())
+		require.Contains(t, mustRun(t, "-prefix", "locks/"), name)
+		require.Contains(t, mustRun(t, "-evict", token, name), "Evicted")
+		require.Contains(t, mustRun(t, name), "is free")
+	}
 }

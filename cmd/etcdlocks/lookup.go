@@ -93,11 +93,11 @@ func (c command) asKey(ctx context.Context, m match) (match, error) {
 		if !found {
 			continue
 		}
-		queue, err := concurrency.Inspect(ctx, c.etcd.Client, name)
+		inUse, err := c.seemsInUse(ctx, name)
 		if err != nil {
 			return m, err
 		}
-		if slices.ContainsFunc(queue.Participants, participates) {
+		if inUse {
 			m.note = fmt.Sprintf("%s %s of the lock %s.", printable(arg), relation, printable(name))
 			m.queue, err = c.inspect(ctx, name)
 			return m, err

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"regexp"
 	"strconv"
 	"strings"
 	"text/tabwriter"
@@ -44,6 +45,32 @@ func printable(text string) string {
 		return quoted
 	}
 	return text
+}
+
+// shellWord matches a text that needs no quotes in a shell. zsh expands a leading =.
+var shellWord = regexp.MustCompile(`^[\pL\pN%+,./:@_-][\pL\pN%+,./:=@_-]*$`)
+
+// typable quotes a text so that it can be pasted into bash or zsh as one argument.
+func typable(text string) string {
+	switch {
+	case text == "":
+		return `""`
+	case shellWord.MatchString(text):
+		return text
+	case printable(text) == text:
+		return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
+	}
+
+	// Escapes of bytes work in any locale, and keep an interactive shell from expanding its history.
+	var escaped strings.Builder
+	for _, b := range []byte(text) {
+		if b < ' ' || b > '~' || strings.ContainsRune(`!'\`, rune(b)) {
+			fmt.Fprintf(&escaped, `\x%02x`, b)
+		} else {
+			escaped.WriteByte(b)
+		}
+	}
+	return "$'" + escaped.String() + "'"
 }
 
 // abbreviate shortens application data. Names and identities are always printed in full.

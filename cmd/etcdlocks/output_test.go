@@ -37,3 +37,16 @@ func TestOutput_UserData(t *testing.T) {
 		require.Contains(t, mustRun(t, append(args, "-json")...), `i\u007f\u009b\u202eä"`)
 	}
 }
+
+func TestTypable(t *testing.T) {
+	for text, want := range map[string]string{
+		"":            `""`,
+		"locks/ä=1%2": `locks/ä=1%2`,
+		"my jobs/$1!": `'my jobs/$1!'`,
+		"=jobs":       `'=jobs'`,
+		"o'brien":     `'o'\''brien'`,
+		"a\n'!\\\xff": `$'a\x0a\x27\x21\x5c\xff'`,
+	} {
+		require.Equal(t, want, typable(text))
+	}
+}

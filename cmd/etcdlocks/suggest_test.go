@@ -2,10 +2,14 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
 	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
 func TestSuggest(t *testing.T) {
@@ -76,5 +80,33 @@ func TestSuggest_Prefix(t *testing.T) {
 	require.Contains(t, mustRun(t, "-json", "-prefix", "/"), "note")
 	for _, arg := range []string{"/data/", "/nothing/"} {
 		require.NotContains(t, mustRun(t, "-json", "-prefix", arg), "note")
+	}
+}
+
+func TestSuggest_PrefixIsQuotedForTheShell(t *testing.T) {
+	putKeys(t, openSession(t, cluster(t)), "my jobs/1/LEASE")
+	for _, args := range [][]string{{"my jobs"}, {"my jobs/*"}, {"-prefix", "/my jobs/"}} {
+		require.Contains(t, mustRun(t, args...), "-prefix 'my jobs/'")
+	}
+}
+
+func TestSuggest_ReadsLittleOfAGuessedName(t *testing.T) {
+	const keys, size = 200, 1000
+	c := etcdtest.New(t)
+	client := c.Client(t)
+	for i := range keys {
+		_, err := client.Put(t.Context(), fmt.Sprint("data/", i), strings.Repeat("x", size))
+		require.NoError(t, err)
+	}
+	sent := func() int {
+		n, err := c.Metric(0, "etcd_network_client_grpc_sent_bytes_total")
+		require.NoError(t, err)
+		return n
+	}
+
+	for _, arg := range []string{"/data", "data/694d7c2a1b3f0001"} {
+		before := sent()
+		mustRun(t, "-endpoints", c.Endpoint(0), arg)
+		require.InDelta(t, 32*size, sent()-before, 8*size, arg)
 	}
 }
