@@ -4,8 +4,10 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"math"
 	"os"
 	"runtime/metrics"
+	"strings"
 	"testing"
 	"time"
 
@@ -111,4 +113,30 @@ func TestServer_WriteWaitsForRestart(t *testing.T) {
 		etcd.Restart(time.Minute)
 		require.NoError(t, <-written)
 	})
+}
+
+func TestClient_HasNoEndpointOnTheNetwork(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		client, _ := etcd.Client()
+		require.Len(t, client.Endpoints(), 1)
+		socket, isSocket := strings.CutPrefix(client.Endpoints()[0], "unix://")
+		require.True(t, isSocket)
+		require.NoFileExists(t, socket)
+	})
+}
+
+func TestNetwork_LongestDurationEndsASession(t *testing.T) {
+	for _, cutOff := range []func(*concurrencytest.Network, time.Duration){
+		(*concurrencytest.Network).Stall, (*concurrencytest.Network).SetLatency,
+	} {
+		concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+			client, network := etcd.Client()
+			session, err := concurrency.NewSession(client, concurrency.WithTTL(10))
+			require.NoError(t, err)
+
+			cutOff(network, math.MaxInt64)
+			<-session.Done()
+			require.ErrorIs(t, context.Cause(session.Ctx()), concurrency.ErrDeadline)
+		})
+	}
 }
