@@ -64,6 +64,9 @@ func (l limiter) limit(h http.Handler) http.Handler {
 	})
 }
 
+// maxClockSkew is by how many seconds the clocks of the replicas may differ. Beyond that, they reset each other's count.
+const maxClockSkew = 2
+
 // count adds a request to the count of the current second, or returns errRateExceeded.
 func (l limiter) count(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, maxWait)
@@ -74,7 +77,9 @@ func (l limiter) count(ctx context.Context) error {
 		var second int64
 		var requests int
 		_, err := fmt.Sscan(stm.Get(key), &second, &requests) // fails for the very first request
-		if now := time.Now().Unix(); err != nil || second < now {
+		now := time.Now().Unix()
+		// A count from a clock that was far ahead would refuse all requests until the other clocks get there.
+		if err != nil || second < now || second > now+maxClockSkew {
 			second, requests = now, 0
 		}
 		if requests >= l.perSecond {

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -133,5 +134,16 @@ func TestLimiter_FaultyWrites(t *testing.T) {
 		faults.Refuse()
 		require.Equal(t, http.StatusServiceUnavailable, get(h))
 		require.Equal(t, 3, faults.Count())
+	})
+}
+
+func TestLimiter_ForgetsTheCountOfAClockThatWasAhead(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		l, _ := newLimiter(t, etcd, 1)
+		for ahead, want := range map[time.Duration]error{time.Second: errRateExceeded, time.Hour: nil} {
+			_, err := l.client.Put(t.Context(), "limits/backend", fmt.Sprint(time.Now().Add(ahead).Unix(), l.perSecond))
+			require.NoError(t, err)
+			require.Equal(t, want, l.count(t.Context()), "%v ahead", ahead)
+		}
 	})
 }
