@@ -53,7 +53,7 @@ var sessionRows = []row{
 	}},
 	{"S5", "Close is idempotent, and blocks no longer than the lease lives", []part{
 		{name: "twice", run: closeTwice, upstream: "requested lease not found"},
-		{name: "bounded", run: closeBounded, paths: remotePaths, upstream: "blocked"},
+		{name: "bounded", run: closeBounded, on: virtualServer, paths: remotePaths, upstream: "blocked"},
 	}},
 	{"S6", "nothing is left running after Close", []part{
 		{run: nothingLeft, on: realServer, isolate: bothPackages},
