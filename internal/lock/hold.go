@@ -11,7 +11,8 @@ type hold struct {
 	ref       *ref // nil if the hold is empty
 	releasing bool
 
-	watcher *lossWatcher // has the context; nil until somebody asks for that, because it costs a watch
+	ctx     *contexts.Checked // nil until somebody asks for it, because it costs a watch
+	watcher *lossWatcher      // cancels ctx at a loss; nil if the handle has ended ctx itself
 }
 
 // active reports whether there is a ref whose release has not begun.
@@ -19,11 +20,21 @@ func (h *hold) active() bool { return h.ref != nil && !h.releasing }
 
 // context returns the context of an active hold, whose ticket existed at the revision rev.
 func (h *hold) context(p participant, rev int64) *contexts.Checked {
-	if h.watcher == nil {
-		h.watcher = p.watchForLoss(h.ref.heldTicket, h.ref, rev)
+	if h.ctx != nil {
+		return h.ctx
 	}
-	return h.watcher.ctx
+
+	if h.ref.ended.Load() {
+		h.ctx = contexts.Ended(p.lossCause())
+	} else {
+		h.watcher = p.watchForLoss(h.ref.heldTicket, h.ref, rev)
+		h.ctx = h.watcher.ctx
+	}
+	return h.ctx
 }
+
+// unwatched reports whether somebody relies on the context, although its watch has not begun yet.
+func (h *hold) unwatched() bool { return h.watcher != nil && !h.watcher.watching.Load() }
 
 // beginRelease ends the context with the cause. The ref stays, so that a release that fails can be repeated.
 func (h *hold) beginRelease(cause error) {
@@ -33,8 +44,9 @@ func (h *hold) beginRelease(cause error) {
 
 // replace makes the hold active with the ref, or empty if that is nil.
 func (h *hold) replace(p participant, next *ref) {
-	if h.watcher != nil && !h.contextCovers(next) {
+	if h.ctx != nil && !h.contextCovers(next) {
 		h.endContext(p.lossCause()) // a release would have ended it before
+		h.ctx = nil
 	}
 	h.ref = next
 	h.releasing = false
@@ -42,8 +54,11 @@ func (h *hold) replace(p participant, next *ref) {
 
 // contextCovers reports whether the context can go on for the next ref, as when a handle locks what it holds already.
 func (h *hold) contextCovers(next *ref) bool {
+	if next == nil || h.watcher == nil {
+		return false
+	}
 	// A refused read ends the context, but leaves the ticket, which a later call can prove to own again.
-	return next != nil && next.heldTicket == h.ref.heldTicket && h.watcher.ctx.Err() == nil
+	return next.heldTicket == h.ref.heldTicket && h.ctx.Err() == nil
 }
 
 // endContext ends the context that was given out, if there is one.

@@ -211,11 +211,13 @@ func (q *localQueues) leave(c *localCall) {
 	q.next(c)
 }
 
-// next removes c, which is the first, and wakes the next call. The caller has mu.
+// next lets the next call go first, if c is the first. The caller has mu.
 func (q *localQueues) next(c *localCall) {
-	if calls := q.of[c.prefix]; len(calls) == 1 {
+	switch calls := q.of[c.prefix]; {
+	case calls == nil || calls[0] != c:
+	case len(calls) == 1:
 		delete(q.of, c.prefix)
-	} else {
+	default:
 		calls[0] = nil
 		q.of[c.prefix] = calls[1:]
 		close(calls[1].isFirst)
@@ -254,11 +256,12 @@ func (q *localQueues) context(c *localCall) *contexts.Checked {
 // process knows. Nobody knows when the lease of an orphaned session ends.
 func (h *Handle) canPassOn(held *ref, next *Handle) bool {
 	h.mu.Lock()
-	w := h.hold.watcher
+	ctx := h.hold.ctx
+	unwatched := h.hold.unwatched()
 	h.mu.Unlock()
-	if w != nil && !w.watching.Load() {
+	if unwatched {
 		return false // only a release can show whether the key still exists
 	}
 	l := h.participant.lease()
-	return next.participant.lease() == l && l.Ctx().Err() == nil && h.owns(held) && (w == nil || w.ctx.Err() == nil)
+	return next.participant.lease() == l && l.Ctx().Err() == nil && h.owns(held) && (ctx == nil || ctx.Err() == nil)
 }
