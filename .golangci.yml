@@ -33,7 +33,7 @@ linters:
         balancer: # is experimental in gRPC, so only programs that import failover may depend on it
           files:
             - "!$test"
-            - "!${config-path}/{examples,failover}/**"
+            - "!${config-path}/{cmd,examples,failover}/**"
             - "!${config-path}/internal/{etcdtest,member,tests,tools}/**"
           deny:
             - pkg: example.com/etcd/concurrency/failover

@@ -52,7 +52,7 @@ func newGraph(queues []concurrency.Line) (g graph) {
 	}
 	for _, queue := range queues {
 		for i, p := range queue.Participants {
-			if !participates(p) {
+			if p.Kind == concurrency.KindForeign {
 				continue
 			}
 			c := callOf(p)

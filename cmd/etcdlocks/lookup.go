@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -72,22 +73,36 @@ func (c command) asPrefix(ctx context.Context, m match) (match, error) {
 // which may be negative.
 var keySuffix = regexp.MustCompile(`/(-?[0-9a-f]{12,16})(/[0-9a-f]{1,16})?$`)
 
-// asKey looks for the lock to which a key belongs. A key from a log may have been deleted since.
+// asKey looks for the lock to which a key belongs.
 func (c command) asKey(ctx context.Context, m match) (match, error) {
 	arg := m.queue.Name
 	resp, err := c.etcd.Get(ctx, arg)
 	if err != nil {
 		return m, err
 	}
-	var leases []string // that may be part of the key
-	relation := "looks like a deleted key"
-	if len(resp.Kvs) > 0 {
-		leases = []string{leaseID(clientv3.LeaseID(resp.Kvs[0].Lease))}
-		relation = fmt.Sprintf("is the key with token %d", resp.Kvs[0].CreateRevision)
-		m.note = fmt.Sprintf("The key %s exists, but belongs to no lock. It may be a Barrier or data.", printable(arg))
-	} else if suffix := keySuffix.FindString(arg); suffix != "" {
-		leases = strings.Split(suffix[1:], "/") // the name may end with a hexadecimal ID, too
+	if len(resp.Kvs) == 0 {
+		return c.asDeletedKey(ctx, m)
 	}
+
+	name, found := lockOfEntry(resp.Kvs[0])
+	if !found {
+		m.note = fmt.Sprintf("The key %s exists, but belongs to no lock. It may be a Barrier or data.", printable(arg))
+		return m, nil
+	}
+	m.note = fmt.Sprintf("%s is the key with token %d of the lock %s.", printable(arg), resp.Kvs[0].CreateRevision, printable(name))
+	m.queue, err = c.inspect(ctx, name)
+	return m, err
+}
+
+// asDeletedKey guesses the lock of a key that doesn't exist. A key from a log may have been deleted since.
+func (c command) asDeletedKey(ctx context.Context, m match) (match, error) {
+	arg := m.queue.Name
+	suffix := keySuffix.FindString(arg)
+	if suffix == "" {
+		return m, nil
+	}
+
+	leases := strings.Split(suffix[1:], "/") // the name may end with a hexadecimal ID, too
 	for _, lease := range slices.Backward(leases) {
 		name, found := lockOf(arg, lease)
 		if !found {
@@ -98,7 +113,7 @@ func (c command) asKey(ctx context.Context, m match) (match, error) {
 			return m, err
 		}
 		if inUse {
-			m.note = fmt.Sprintf("%s %s of the lock %s.", printable(arg), relation, printable(name))
+			m.note = fmt.Sprintf("%s looks like a deleted key of the lock %s.", printable(arg), printable(name))
 			m.queue, err = c.inspect(ctx, name)
 			return m, err
 		}
@@ -106,4 +121,10 @@ func (c command) asKey(ctx context.Context, m match) (match, error) {
 	return m, nil
 }
 
-func participates(p concurrency.Participant) bool { return p.Kind != concurrency.KindForeign }
+// lockOfEntry returns the lock in whose queue an existing key is.
+func lockOfEntry(kv *mvccpb.KeyValue) (name string, found bool) {
+	if kv.Lease == 0 {
+		return "", false
+	}
+	return lockOf(string(kv.Key), leaseID(clientv3.LeaseID(kv.Lease)))
+}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"math"
 	"testing"
 
@@ -44,4 +45,13 @@ func TestLookUp_NegativeLease(t *testing.T) {
 	require.Regexp(t, `"lease": ?"-8000000000000000"`, mustRun(t, "-json", "report"))
 	require.Contains(t, mustRun(t, key), "of the lock report.")
 	require.Contains(t, mustRun(t, "report/-3b1d5c7e9a204f68"), "deleted key of the lock report.")
+}
+
+func TestLookUp_KeyBehindManyOthers(t *testing.T) {
+	s := openSession(t, cluster(t))
+	putKeys(t, s, "jobs/LEASE")
+	for i := range 40 {
+		putKeys(t, s, fmt.Sprint("jobs/+", i))
+	}
+	require.Contains(t, mustRun(t, "jobs/"+leaseID(s.Lease())), "of the lock jobs.")
 }
