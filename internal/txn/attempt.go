@@ -60,6 +60,8 @@ type retryState struct {
 //   - What another transaction has left in the queue: such a response, or the [Attempt.result] of a commit, whose
 //     comparisons have proven its reads to hold up to its writes. Both transactions have the same client and scope, see
 //     [queueKey], and only a state that is newer than the attempt's own counts. See [Attempt.awaitTurn].
+//     A result assumes that a read returns what was put, as an attempt does for its own writes. A wrapper that masks
+//     values breaks that, but to distrust all wrappers would cost their clients a conflict for nearly each commit.
 //   - For a barrier that waits for one key, the event of its deletion. That proves that the key was absent at the revision
 //     of the event, whichever other events were lost. See [waiter.after].
 //

@@ -66,7 +66,7 @@ type Options struct {
 
 	// Only barriers set these.
 	Patient      bool // reads are retried without a limit
-	SeesDeletion bool // a function that waits for one key sees it deleted, even if it is put again at once
+	SeesDeletion bool // a function that waits for one key runs on the event of its deletion, without a read
 
 	OnAttempt func(Report)                 // called after every attempt; may be nil
 	OnRetry   func(context.Context, error) // called when a request is sent again; may be nil

@@ -176,3 +176,16 @@ func incrementInTurn(ctx context.Context, c *clientv3.Client) error {
 	_, err := concurrency.NewSTM(c, apply, concurrency.WithAbortContext(ctx), concurrency.WithMaxAttempts(32))
 	return err
 }
+
+func TestPastDeadline_DelaysNoTransactionThatOnlyReads(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
+		c, _ := countingClient(t, connectionConfig(t))
+		require.NoError(t, within(t, 500*time.Millisecond, func() error {
+			_, err := concurrency.NewSTM(c, func(stm concurrency.STM) error {
+				stm.Get("key")
+				return nil
+			}, concurrency.WithAbortContext(outliving(0)), concurrency.WithIsolation(concurrency.RepeatableReads))
+			return err
+		}))
+	})
+}

@@ -154,7 +154,7 @@ func (c *call) takeSteps(stm concurrency.STM, a *attempt, r *rand.Rand) {
 		case n < 23 && r.IntN(w.keys) < 4: // or a large store would soon be empty
 			take(step{method: delRange, key: begin, end: end})
 		default:
-			time.Sleep(time.Duration(1+r.IntN(5)) * time.Millisecond)
+			w.Sleep(time.Duration(1+r.IntN(5)) * time.Millisecond)
 		}
 	}
 }
