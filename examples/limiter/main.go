@@ -64,7 +64,8 @@ func (l limiter) limit(h http.Handler) http.Handler {
 	})
 }
 
-// maxClockSkew is by how many seconds the clocks of the replicas may differ. Beyond that, they reset each other's count.
+// maxClockSkew is by how many seconds the clocks of the replicas may differ. Beyond that, they reset each other's count,
+// and the limit doesn't hold.
 const maxClockSkew = 2
 
 // count adds a request to the count of the current second, or returns errRateExceeded.
