@@ -3,6 +3,7 @@ package api_test
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -24,6 +25,8 @@ type restoreTest struct {
 
 	tokens  sync.Map // each that etcd has issued, and whether it is ahead of the restored log
 	streams sync.Map // of *context.CancelFunc
+
+	loseLogin atomic.Bool // the next login goes to a former member that hangs
 }
 
 func runRestoreTest(t *testing.T, test func(t *testing.T, r *restoreTest)) {
@@ -66,6 +69,10 @@ func (r *restoreTest) noteStream(
 
 func (r *restoreTest) intercept(ctx context.Context, req any, _ *grpc.UnaryServerInfo, serve grpc.UnaryHandler) (any, error) {
 	if _, isLogin := req.(*pb.AuthenticateRequest); isLogin {
+		if lost := r.loseLogin.Swap(false); lost {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
 		resp, err := serve(ctx, req)
 		if err == nil {
 			r.tokens.Store(resp.(*pb.AuthenticateResponse).Token, false)
@@ -121,6 +128,20 @@ func TestRestoredToken_SessionsComeBack(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRestoredToken_LostLoginGetsASpare(t *testing.T) {
+	t.Parallel()
+	runRestoreTest(t, func(t *testing.T, r *restoreTest) {
+		r.holdTokens()
+		r.loseLogin.Store(true)
+
+		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second) // a login times out after a minute
+		defer cancel()
+		locks := concurrency.NewLocks(r.client, concurrency.WithTTL(shortTTL))
+		defer locks.Close(ctx)
+		require.NoError(t, locks.Do(ctx, "lock", noWork))
+	})
 }
 
 // RunLeader revokes a given lease before it opens another session.
