@@ -3,7 +3,6 @@ package api_test
 import (
 	"context"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -17,6 +16,7 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+	"example.com/etcd/concurrency/internal/retry"
 )
 
 // A restoreTest has a client with a password, whose connection outlives a restore as it does behind a proxy.
@@ -26,7 +26,7 @@ type restoreTest struct {
 	tokens  sync.Map // each that etcd has issued, and whether it is ahead of the restored log
 	streams sync.Map // of *context.CancelFunc
 
-	loseLogin atomic.Bool // the next login goes to a former member that hangs
+	loginDelays chan time.Duration // of the next logins
 }
 
 func runRestoreTest(t *testing.T, test func(t *testing.T, r *restoreTest)) {
@@ -34,7 +34,7 @@ func runRestoreTest(t *testing.T, test func(t *testing.T, r *restoreTest)) {
 		t, admin, _ := remote(b)
 		require.NoError(t, etcdtest.EnableAuth(t.Context(), admin, "secret", nil))
 
-		r := new(restoreTest)
+		r := &restoreTest{loginDelays: make(chan time.Duration, 2)}
 		cfg := connectionTo(b, r.intercept)
 		cfg.Username, cfg.Password = "root", "secret"
 		cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainStreamInterceptor(r.noteStream))
@@ -69,9 +69,10 @@ func (r *restoreTest) noteStream(
 
 func (r *restoreTest) intercept(ctx context.Context, req any, _ *grpc.UnaryServerInfo, serve grpc.UnaryHandler) (any, error) {
 	if _, isLogin := req.(*pb.AuthenticateRequest); isLogin {
-		if lost := r.loseLogin.Swap(false); lost {
-			<-ctx.Done()
-			return nil, ctx.Err()
+		select {
+		case delay := <-r.loginDelays:
+			retry.Sleep(ctx, delay)
+		default:
 		}
 		resp, err := serve(ctx, req)
 		if err == nil {
@@ -134,13 +135,27 @@ func TestRestoredToken_LostLoginGetsASpare(t *testing.T) {
 	t.Parallel()
 	runRestoreTest(t, func(t *testing.T, r *restoreTest) {
 		r.holdTokens()
-		r.loseLogin.Store(true)
+		r.loginDelays <- time.Hour // it goes to a former member that hangs
 
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second) // a login times out after a minute
 		defer cancel()
 		locks := concurrency.NewLocks(r.client, concurrency.WithTTL(shortTTL))
 		defer locks.Close(ctx)
 		require.NoError(t, locks.Do(ctx, "lock", noWork))
+	})
+}
+
+func TestRestoredToken_LoginDuringTheCheckIsEnough(t *testing.T) {
+	t.Parallel()
+	runRestoreTest(t, func(t *testing.T, r *restoreTest) {
+		r.holdTokens()
+		r.loginDelays <- 10*time.Second + 500*time.Millisecond // the check begins after a TTL
+		r.loginDelays <- 0
+
+		_, err := concurrency.NewSession(r.client, concurrency.WithTTL(10))
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		time.Sleep(time.Minute)
+		require.Len(t, r.loginDelays, 1, "there was a second login")
 	})
 }
 
