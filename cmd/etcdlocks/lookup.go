@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -123,8 +124,11 @@ func (c command) asDeletedKey(ctx context.Context, m match) (match, error) {
 
 // lockOfEntry returns the lock in whose queue an existing key is.
 func lockOfEntry(kv *mvccpb.KeyValue) (name string, found bool) {
-	if kv.Lease == 0 {
+	key, lease := string(kv.Key), leaseID(clientv3.LeaseID(kv.Lease))
+	parent, last := path.Split(key)
+	numbered := last != "" && strings.HasSuffix(parent, "/"+lease+"/")
+	if kv.Lease == 0 || last != lease && !numbered {
 		return "", false
 	}
-	return lockOf(string(kv.Key), leaseID(clientv3.LeaseID(kv.Lease)))
+	return lockOf(key, lease)
 }

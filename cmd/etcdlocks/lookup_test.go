@@ -55,3 +55,9 @@ func TestLookUp_KeyBehindManyOthers(t *testing.T) {
 	}
 	require.Contains(t, mustRun(t, "jobs/"+leaseID(s.Lease())), "of the lock jobs.")
 }
+
+func TestLookUp_DataBelowALeaseID(t *testing.T) {
+	s := openSession(t, cluster(t))
+	putKeys(t, s, "service/LEASE/config/address")
+	require.Contains(t, mustRun(t, "service/"+leaseID(s.Lease())+"/config/address"), "belongs to no lock")
+}
