@@ -8,20 +8,21 @@ import (
 	"example.com/etcd/concurrency/internal/contexts"
 )
 
-// DoubleBarrier lets n participants begin together and end together, any number of times. If more
-// enter, the first n begin, and the others wait for the next round.
+// DoubleBarrier lets n participants start together and finish together, for any number of rounds. If
+// more than n enter, the first n start, and the others wait for the next round.
 //
-// Each participant needs its own session, and all the same n. One whose session ends does not count
-// in Enter, and is not waited for in Leave. The keys are below name + "/", and not compatible with
-// etcd's recipes.
+// Each participant needs its own session, and all must pass the same n. Once a participant's lease has
+// ended, Enter does not count that participant and Leave does not wait for it. The barrier's keys have
+// the prefix name + "/", and are not compatible with etcd's recipes package.
 //
-// A round can begin short of a participant. One that has crashed counts until its lease expires, even
-// if it has entered again on a new session. One whose Enter fails just as the round begins may count too.
+// A round can start with a participant missing. A crashed participant is counted until its lease
+// expires, even if the process has restarted and entered again on a new session. A participant may also
+// be counted if its Enter fails just as the round starts. For barriers with 128 or more participants,
+// see also maintainers/limits.md#doublebarrier in the repository.
 type DoubleBarrier struct{ core barrier.Double }
 
-// NewDoubleBarrier returns a handle of the double barrier for n participants. It panics if n is less
-// than 1. From 128 participants on (the servers' --max-txn-ops), a round may begin with one that
-// gives up or dies at that moment.
+// NewDoubleBarrier returns a handle for a double barrier with n participants. It panics if n is less
+// than 1.
 func NewDoubleBarrier(s *Session, name string, n int) *DoubleBarrier {
 	if n < 1 {
 		panic(fmt.Sprintf("concurrency: NewDoubleBarrier: n must be positive, got %d", n))
@@ -29,20 +30,22 @@ func NewDoubleBarrier(s *Session, name string, n int) *DoubleBarrier {
 	return &DoubleBarrier{barrier.NewDouble(s.engine(), name, n)}
 }
 
-// Enter waits until n participants have called it. It returns [ErrHeld] from the handle's last Enter
-// until Leave has returned nil or [ErrSessionExpired]. Otherwise it fails as [Mutex.Lock] does, and
-// the participant no longer counts.
+// Enter blocks until n participants have called it. It returns the same errors as [Mutex.Lock]. After
+// one of those errors, the participant is withdrawn from the barrier.
+//
+// Enter returns [ErrHeld] if this handle is already entering or has entered. The handle can enter again
+// once Leave has returned nil or [ErrSessionExpired].
 func (d *DoubleBarrier) Enter(ctx context.Context) error {
 	contexts.MustExist(ctx)
 	return d.core.Enter(ctx)
 }
 
-// Leave waits until all participants inside have left or died. It returns nil at once if this handle
-// is not inside.
+// Leave blocks until all participants of the round have left or died. It returns nil immediately if
+// this handle has not entered.
 //
-// After ctx.Err() the participant has left, and Leave may be called again to continue the wait.
-// [ErrSessionExpired] means that its key was gone, so the others took it for dead. Leave also returns
-// permanent errors of etcd.
+// If Leave returns ctx.Err(), this participant has left anyway. You may call Leave again to keep
+// waiting for the others. [ErrSessionExpired] means that the participant's key was gone, so the others
+// considered it dead. Leave also returns permanent etcd errors.
 func (d *DoubleBarrier) Leave(ctx context.Context) error {
 	contexts.MustExist(ctx)
 	return d.core.Leave(ctx)

@@ -2,12 +2,13 @@ package concurrency
 
 import "example.com/etcd/concurrency/internal/candidacy"
 
-// LeaderStatus tells the rest of a program what [RunLeader] knows; see [WithStatus]. Its methods
-// don't block, and work before and after RunLeader too. The zero value is ready to use and must not
-// be copied afterwards.
+// LeaderStatus exposes the state of a [RunLeader] call to the rest of the program; see [WithStatus].
+// Its methods do not block, and may also be called before RunLeader starts and after it returns. The
+// zero value is ready to use. A LeaderStatus must not be copied after first use.
 type LeaderStatus struct{ core candidacy.Status }
 
-// WithStatus makes [RunLeader] keep status up to date. RunLeader panics if another call is using it.
+// WithStatus makes [RunLeader] keep status up to date. RunLeader panics if another RunLeader call is
+// using the same status.
 func WithStatus(status *LeaderStatus) LeaderOption {
 	if status == nil {
 		panic("concurrency: WithStatus: nil status")
@@ -15,14 +16,15 @@ func WithStatus(status *LeaderStatus) LeaderOption {
 	return func(o *sessionOptions) { o.status = &status.core }
 }
 
-// Leading reports whether work is running and its context is not canceled. Writes still need
-// [Election.IsLeader].
+// Leading reports whether the leader's work is running and its context is not canceled. You still need
+// to guard writes with [Election.IsLeader].
 func (s *LeaderStatus) Leading() bool { return s.core.Leading() }
 
-// Leader returns the last known leader, which may be this process, or the zero [Leader]. It may be
-// out of date in an outage.
+// Leader returns the last known leader, which may be this process. If no leader is known, it returns
+// the zero [Leader]. The result may be out of date in an outage.
 func (s *LeaderStatus) Leader() Leader { return Leader(s.core.Leader()) }
 
-// Health returns nil if this process leads or is a candidate, and [Session.Health] is nil. Use it for
-// readiness, not to restart the process: RunLeader recovers by itself.
+// Health returns nil if this process is the leader or a candidate and has a healthy session; see
+// [Session.Health]. Use it for readiness checks, not liveness checks: RunLeader recovers without a
+// restart.
 func (s *LeaderStatus) Health() error { return s.core.Health() }

@@ -32,6 +32,11 @@ func TestLoopTest(t *testing.T) {
 			"keeps its session":               "question 2",
 			"works until it is elected again": "question 3",
 			"works until another leads":       "question 3",
+			"sleeps in the background":        "",
+			"sleeps, and tries one session":   "question 1",
+			"locks a Mutex":                   "",
+			"locks, and keeps its session":    "question 2",
+			"locks, and keeps working":        "question 3",
 			"never works":                     "check runLoop",
 		})
 	})

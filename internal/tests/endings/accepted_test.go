@@ -19,14 +19,14 @@ type limit struct {
 var accepted = []*limit{
 	{
 		rule: noOverlap, page: "session.go",
-		statement: "Close ends the session, stops its goroutines and revokes its lease, which deletes all its keys.",
+		statement: "Close ends the session, stops its goroutines and revokes its lease, which deletes all of the session's keys.",
 		applies: func(p *process) bool {
 			return p.owner == program && p.before(closeOwner, p.signal()) && p.at(closeOwner) <= p.at(rivalIn)
 		},
 	},
 	{
 		rule: noOverlap, page: "locks.go",
-		statement: "Stop all work on the session before [Locks.Close], which waits only for the locks of Do and Acquire.",
+		statement: "Stop all work on the session before you call [Locks.Close], which waits only for locks acquired with Do and Acquire.",
 		applies:   func(p *process) bool { return p.owner == lender && p.at(closeOwner, closeLate) <= p.at(rivalIn) },
 	},
 	{
@@ -40,26 +40,26 @@ var accepted = []*limit{
 	},
 	{
 		rule: freeAtOnce, page: "leader.go",
-		statement: "it waits a second at most for etcd, and then leaves the key to expire.",
+		statement: "RunLeader waits at most a second for etcd to delete its key. If the key is not deleted in time, it is left to expire",
 		applies:   func(p *process) bool { return p.owner == runLeader && p.etcd == away },
 	},
 	{
-		rule: freeAtOnce, page: "session.go",
-		statement: "If the context of [WithContext] or its default is done, Close returns its error and revokes nothing. " +
-			"It then waits half a second at most for the keys of releases and canceled calls to be deleted.",
+		rule: freeAtOnce, page: "maintainers/limits.md",
+		statement: "Once it is done, `Close` does not revoke the lease. " +
+			"It waits at most half a second for the keys of released locks and canceled calls to be deleted.",
 		applies: func(p *process) bool {
 			return p.owner == program && p.etcd == away && p.before(p.signal(), closeOwner) && p.at(closeClient) < outage
 		},
 	},
 	{
-		rule: freeAtOnce, page: "session.go",
-		statement: "If others may know the lease from [Session.Lease], [WithLease] or [Session.Orphan], " +
-			"the remaining keys stay for a successor",
+		rule: freeAtOnce, page: "maintainers/limits.md",
+		statement: "keys that still await deletion when `Close` returns | " +
+			"are deleted in the background, for up to a TTL | stay for a successor",
 		applies: func(p *process) bool { return p.etcd == away && p.leavesKnownLease() },
 	},
 	{
-		rule: freeAtOnce, page: "session.go",
-		statement: "the remaining keys stay for a successor, including those of calls that were still waiting.",
+		rule: freeAtOnce, page: "maintainers/limits.md",
+		statement: "stay for a successor, including the keys of calls that were still waiting",
 		applies: func(p *process) bool {
 			return p.position == waiting && p.leavesKnownLease() && p.at(closeOwner, closeLate) <= p.at(callReturned)
 		},

@@ -47,7 +47,7 @@ func formatted(source string) string {
 
 // TestMigration pastes the commands for moving to this package, and those for going back.
 func TestMigration(t *testing.T) {
-	there := migrationCommands(t, "Moving from upstream's package")
+	there := migrationCommands(t, "Change the import")
 	back := migrationCommands(t, "Going back to upstream")
 	for _, shell := range []shell{bash, zsh} {
 		for name, importers := range map[string][]string{

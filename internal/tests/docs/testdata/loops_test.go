@@ -28,6 +28,11 @@ var loops = map[string]func(context.Context, *clientv3.Client, string, job){
 	"keeps its session":               loop{keepsSession: true}.run,
 	"works until it is elected again": loop{keepsWorking: true}.run,
 	"works until another leads":       loop{keepsWorking: true, followsLeaders: true}.run,
+	"sleeps in the background":        loop{sleeps: true}.run,
+	"sleeps, and tries one session":   loop{sleeps: true, maxFailures: 1}.run,
+	"locks a Mutex":                   loop{usesMutex: true}.run,
+	"locks, and keeps its session":    loop{usesMutex: true, keepsSession: true}.run,
+	"locks, and keeps working":        loop{usesMutex: true, keepsWorking: true}.run,
 	"never works":                     func(context.Context, *clientv3.Client, string, job) {},
 }
 
@@ -49,11 +54,21 @@ type loop struct {
 	keepsSession     bool // after Campaign has failed
 	keepsWorking     bool // after the session has ended
 	followsLeaders   bool // and stops working when another replica leads
+	usesMutex        bool // instead of an Election
+	sleeps           bool // in a goroutine for which the loop does not wait
 }
 
 const election = "leaders/cleaner"
 
 func (l loop) run(ctx context.Context, client *clientv3.Client, name string, work job) {
+	if l.sleeps {
+		go func() {
+			for ctx.Err() == nil {
+				time.Sleep(time.Minute)
+			}
+		}()
+	}
+
 	stopWork := func() {}
 	for failures := 0; ctx.Err() == nil; time.Sleep(time.Second) {
 		s, err := concurrency.NewSession(client, concurrency.WithTTL(30), concurrency.WithContext(ctx))
@@ -85,11 +100,18 @@ func (l loop) run(ctx context.Context, client *clientv3.Client, name string, wor
 
 func (l loop) campaign(ctx context.Context, s *concurrency.Session, name string) error {
 	for ; ; time.Sleep(time.Second) {
-		err := concurrency.NewElection(s, election).Campaign(ctx, name)
+		err := l.acquire(ctx, s, name)
 		if err == nil || !l.keepsSession || ctx.Err() != nil {
 			return err
 		}
 	}
+}
+
+func (l loop) acquire(ctx context.Context, s *concurrency.Session, name string) error {
+	if l.usesMutex {
+		return concurrency.NewMutex(s, election).Lock(ctx)
+	}
+	return concurrency.NewElection(s, election).Campaign(ctx, name)
 }
 
 func (l loop) startWork(ctx context.Context, client *clientv3.Client, name string, work job) (stop func()) {
