@@ -2,6 +2,7 @@ package failover_test
 
 import (
 	"context"
+	"runtime"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/failover"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/perclient"
 )
 
 // The tests in this file tell a login that waits in a queue from one that is lost.
@@ -100,6 +102,7 @@ func TestLogins_OutlastCallersThatGiveUp(t *testing.T) {
 func TestLogins_GetNoSpareAfterASlowOne(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
 		client := c.clientWith(nil, withPassword(t, c))
+		defer runtime.KeepAlive(perclient.Of(client)) // it knows of the slow login, and no session holds it yet
 		time.Sleep(tokenLife)
 		c.forget()
 		c.setAll(queued)
