@@ -34,8 +34,10 @@ var upstreamWins = []correction{
 
 // Two of their tests count requests just after a client's first session, and so race with the login of its standing stream.
 var firstLoginInterferes = []correction{
-	// A request that is denied during a login is sent again.
+	// A request that is denied during a login is sent again. A pair has two such requests.
 	{Tests: regexp.MustCompile("/L15/permanent/here"), Output: "asked 2 times"},
+	{Tests: regexp.MustCompile("/L15/permanent/here.*_pair"), Output: "asked 3 times"},
+	{Tests: regexp.MustCompile("/L15/permanent/here.*_pair"), Output: "asked 4 times"},
 	// The login replaces the token that the test has made invalid.
 	{Tests: regexp.MustCompile("^TestPassword_CallsWithoutTheOptionsOutlastALoginThatIsStuck"), Output: `"0" is not greater than "1"`},
 }
