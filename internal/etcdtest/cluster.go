@@ -471,7 +471,8 @@ func (c *Cluster) Metric(i int, name string) (int, error) {
 		return 0, fmt.Errorf("etcdtest: %s has no metric %s", endpoint, name)
 	}
 	value, _, _ := strings.Cut(after, "\n")
-	return strconv.Atoi(value)
+	n, err := strconv.ParseFloat(value, 64) // from a million on, it has an exponent
+	return int(n), err
 }
 
 // start makes places for all members and starts them.
