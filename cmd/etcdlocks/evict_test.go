@@ -82,7 +82,7 @@ func TestEvict_WhileAMemberIsCutOff(t *testing.T) {
 	require.NoError(t, c.Isolate((leader+1)%3))
 
 	// Each run begins with a member at random.
-	for i := range 5 {
+	for i := range 15 {
 		name := fmt.Sprint("locks/", i)
 		token := fmt.Sprint(hold(t, s, name).Rev())
 		require.Contains(t, mustRun(t, "-prefix", "locks/"), name)
