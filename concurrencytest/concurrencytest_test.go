@@ -122,6 +122,13 @@ func TestClient_HasNoEndpointOnTheNetwork(t *testing.T) {
 		socket, isSocket := strings.CutPrefix(client.Endpoints()[0], "unix://")
 		require.True(t, isSocket)
 		require.NoFileExists(t, socket)
+
+		members, err := client.MemberList(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, client.Endpoints(), members.Members[0].ClientURLs)
+		require.Equal(t, client.Endpoints(), members.Members[0].PeerURLs)
+		require.NoError(t, client.Sync(t.Context()))
+		require.Equal(t, members.Members[0].ClientURLs, client.Endpoints())
 	})
 }
 

@@ -150,22 +150,22 @@ func newLife(etcd *etcdserver.EtcdServer) *life {
 
 // config is what embed makes of its defaults, but for the constants of this file.
 func (s *Server) config() (config.ServerConfig, error) {
-	const name, address = "virtual", "http://127.0.0.1:2380"
-	peer, err := url.Parse(address)
+	const name = "virtual"
+	address, err := url.Parse(noAddress)
 	if err != nil {
 		return config.ServerConfig{}, err
 	}
 	d := embed.NewConfig()
 	return config.ServerConfig{
 		Name:                        name,
-		ClientURLs:                  types.URLs(d.AdvertiseClientUrls),
-		PeerURLs:                    types.URLs{*peer},
+		ClientURLs:                  types.URLs{*address},
+		PeerURLs:                    types.URLs{*address},
 		DataDir:                     filepath.Join(s.dir, "data"),
 		SnapshotCount:               d.SnapshotCount,
 		SnapshotCatchUpEntries:      d.SnapshotCatchUpEntries,
 		MaxSnapFiles:                d.MaxSnapFiles,
 		MaxWALFiles:                 d.MaxWalFiles,
-		InitialPeerURLsMap:          types.URLsMap{name: types.URLs{*peer}},
+		InitialPeerURLsMap:          types.URLsMap{name: types.URLs{*address}},
 		InitialClusterToken:         d.InitialClusterToken,
 		NewCluster:                  true,
 		TickMs:                      tick,
