@@ -22,7 +22,7 @@ func TestEndpoints_SingleOneIsNeverProbed(t *testing.T) {
 		c.members[0].set(slow(5 * time.Second))
 		within(t, 6*time.Second, get(client))
 		require.Equal(t, 1, c.count("Range"))
-		require.Zero(t, c.count("probe"))
+		require.Zero(t, c.probes())
 	})
 }
 

@@ -114,6 +114,9 @@ func (c *cluster) count(kind string) (n int) {
 	return n
 }
 
+// probes counts all requests that the failover options send of their own accord.
+func (c *cluster) probes() int { return c.count("probe") + c.count("empty Txn") }
+
 func (c *cluster) forget() {
 	for _, m := range c.members {
 		m.mu.Lock()
@@ -129,7 +132,8 @@ func (c *cluster) setAll(f fault) {
 }
 
 // A fault says how long a member holds a request or a message, and whether it then refuses it. The kind is the
-// name of the method, "probe", or "read-only Txn". For the responses on a stream, " response" is appended.
+// name of the method, "probe", "local read", "empty Txn" or "read-only Txn". For the responses on a stream,
+// " response" is appended.
 type fault func(kind string) (delay time.Duration, err error)
 
 const forever = 1000 * time.Hour
@@ -225,14 +229,17 @@ func (m *member) serveRequest(ctx context.Context, req any, info *grpc.UnaryServ
 	kind := path.Base(info.FullMethod)
 	switch req := req.(type) {
 	case *pb.RangeRequest:
-		if string(req.Key) == "health" {
+		switch {
+		case req.Serializable || len(req.Key) == 0:
+			kind = "local read"
+		case string(req.Key) == rawclient.PingKey:
 			kind = "probe"
-		} else if string(req.Key) == "key" && req.CountOnly {
+		case string(req.Key) == "key" && req.CountOnly:
 			kind = "inUse"
 		}
 	case *pb.TxnRequest:
 		if len(req.Compare)+len(req.Success)+len(req.Failure) == 0 {
-			kind = "probe"
+			kind = "empty Txn"
 		} else if txn.IsTxnReadonly(req) {
 			kind = "read-only Txn"
 		}

@@ -55,7 +55,7 @@ func TestLogins_RequestsWaitForOneThatIsQueued(t *testing.T) {
 
 		within(t, queueTime+time.Second, inspect(client))
 		require.Equal(t, 2, c.count("Authenticate"), "a login and its spare")
-		require.LessOrEqual(t, c.count("LeaseTimeToLive"), 70, "pings")
+		require.LessOrEqual(t, c.count("probe"), 70, "pings")
 	})
 }
 
@@ -197,7 +197,7 @@ func TestLogins_LeaveAFrozenMemberBehindAProxy(t *testing.T) {
 					switch kind {
 					case "Authenticate":
 						lost = logins.Add(1) <= 2
-					case "LeaseTimeToLive":
+					case "probe":
 						lost = tc.pingIsLost(pings.Add(1))
 					}
 					if lost {
@@ -223,7 +223,7 @@ func TestLogins_OutlastAFaultThatSwallowsTheSpareToo(t *testing.T) {
 				return forever, nil
 			}
 			return 0, nil
-		}, "Authenticate", "LeaseTimeToLive"))
+		}, "Authenticate", "probe"))
 		require.Zero(t, load(t, 10, 100*time.Millisecond, 5*time.Second, get(client)))
 	})
 }
@@ -277,7 +277,7 @@ func TestLogins_DoNotPileUpWhileAllMembersAreFrozen(t *testing.T) {
 		client := c.clientWith(options, withPassword(t, c))
 		time.Sleep(tokenLife)
 		c.forget()
-		c.setAll(only(frozen, "Authenticate", "LeaseTimeToLive", "probe"))
+		c.setAll(only(frozen, "Authenticate", "probe"))
 
 		const outage = 10 * time.Minute
 		time.AfterFunc(outage, func() { c.setAll(nil) })

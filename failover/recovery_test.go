@@ -27,7 +27,7 @@ func (c *cluster) limitCapacity() {
 			wait := max(time.Until(idleAt), 0) + time.Second/capacity
 			idleAt = time.Now().Add(wait)
 			return wait, nil
-		}, "Range", "read-only Txn", "probe"))
+		}, "Range", "read-only Txn", "probe", "empty Txn"))
 	}
 }
 

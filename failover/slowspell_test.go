@@ -97,7 +97,7 @@ func TestSlowSpell_SessionOutlastsAFreeze(t *testing.T) {
 			defer session.Orphan()
 
 			bad := c.inUse(client)
-			c.setAll(only(slow(latency), "probe", "LeaseKeepAlive"))
+			c.setAll(only(slow(latency), "probe", "empty Txn", "LeaseKeepAlive"))
 			time.Sleep(lasted)
 			bad.set(frozen)
 			time.Sleep(2 * ttl)
@@ -113,13 +113,13 @@ func TestSlowSpell_OutlastsQuickRenewals(t *testing.T) {
 		require.NoError(t, err)
 		defer session.Orphan()
 
-		c.setAll(only(slow(time.Second), "probe", "Range", "read-only Txn"))
+		c.setAll(only(slow(time.Second), "probe", "empty Txn", "Range", "read-only Txn"))
 		within(t, time.Second+moveTime, get(client))
 		time.Sleep(3 * time.Second)
 
 		c.forget()
 		within(t, time.Second+moveTime, get(client))
-		require.Equal(t, 2, c.count("probe"))
+		require.Equal(t, 2, c.probes())
 	})
 }
 

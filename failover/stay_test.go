@@ -23,7 +23,7 @@ func TestStay_HealthyClusterGetsNoProbes(t *testing.T) {
 		require.NoError(t, err)
 		time.Sleep(time.Minute)
 		require.NoError(t, held.Release(t.Context()))
-		require.Zero(t, c.count("probe"))
+		require.Zero(t, c.probes())
 		require.Empty(t, c.warnings.All())
 	})
 }
@@ -35,7 +35,7 @@ func TestStay_OneLateResponseCostsOneProbe(t *testing.T) {
 		m.set(only(slow(300*time.Millisecond), "Put"))
 		within(t, time.Second, put(client))
 		time.Sleep(time.Minute)
-		require.Equal(t, 1, c.count("probe"))
+		require.Equal(t, 1, c.probes())
 		require.Same(t, m, c.inUse(client))
 	})
 }
@@ -51,7 +51,7 @@ func TestStay_SlowClusterGetsNoRequestTwice(t *testing.T) {
 				require.Zero(t, load(t, calls, 10*time.Millisecond, time.Minute, get(client)))
 				require.Equal(t, calls, m.count("Range"))
 				require.Equal(t, calls, c.count("Range"))
-				require.Less(t, c.count("probe"), calls*3/100)
+				require.Less(t, c.probes(), calls*3/100)
 			})
 		})
 	}
@@ -131,12 +131,12 @@ func TestStay_ProbesDuringAnOutageAreFewAndEndWithIt(t *testing.T) {
 		c.inUse(client)
 		c.setAll(frozen)
 		require.Equal(t, 1, load(t, 1, time.Minute, time.Second, get(client)))
-		require.Less(t, c.count("probe"), 60)
+		require.Less(t, c.probes(), 60)
 		c.setAll(nil)
 		time.Sleep(10 * time.Second)
 		c.forget()
 		time.Sleep(time.Minute)
-		require.Zero(t, c.count("probe"))
+		require.Zero(t, c.probes())
 	})
 }
 
@@ -147,7 +147,7 @@ func TestStay_CloseEndsProbes(t *testing.T) {
 		c.setAll(frozen)
 		read := etcdtest.Go(func() error { return get(client)(t.Context()) })
 		time.Sleep(time.Second)
-		require.Equal(t, 3, c.count("probe"))
+		require.Equal(t, 3, c.probes())
 		began := time.Now()
 		client.Close()
 		require.Zero(t, time.Since(began))

@@ -49,13 +49,13 @@ func TestToken_IsShownToAllMembers(t *testing.T) {
 					c.inUse(client)
 					tenMinutes(t, client)
 					for _, m := range c.members {
-						require.InDelta(t, 12, m.count("probe"), 1)
+						require.InDelta(t, 12, m.count("empty Txn"), 1)
 					}
 
 					time.Sleep(time.Minute)
 					c.forget()
 					time.Sleep(time.Hour)
-					require.Zero(t, c.count("probe"), "an idle client stays idle")
+					require.Zero(t, c.count("empty Txn"), "an idle client stays idle")
 					require.Empty(t, c.warnings.All())
 				})
 			})
@@ -72,7 +72,7 @@ func TestToken_IsShownAtOnceAfterAQuietTime(t *testing.T) {
 		c.forget()
 		within(t, moveTime, get(client))
 		time.Sleep(moveTime)
-		require.Equal(t, 3, c.count("probe"))
+		require.Equal(t, 3, c.count("empty Txn"))
 	})
 }
 
@@ -82,7 +82,7 @@ func TestToken_ClientWithoutOneSendsNothingExtra(t *testing.T) {
 		for _, client := range []*clientv3.Client{c.client(), c.client(needless)} {
 			require.Zero(t, load(t, 600, time.Second, time.Second, get(client)))
 		}
-		require.Zero(t, c.count("probe"))
+		require.Zero(t, c.count("empty Txn"))
 	})
 }
 
@@ -93,11 +93,11 @@ func TestToken_IsNotShownAgainToAMemberThatRefusesIt(t *testing.T) {
 		restarted := c.except(c.inUse(client))[0]
 		restarted.set(refusing(rpctypes.ErrGRPCInvalidAuthToken))
 		require.Zero(t, load(t, 600, time.Second, time.Second, get(client)))
-		require.Equal(t, 1, restarted.count("probe"))
+		require.Equal(t, 1, restarted.count("empty Txn"))
 
 		watch(t, client) // logs in
 		require.Zero(t, load(t, 600, time.Second, time.Second, get(client)))
-		require.Equal(t, 2, restarted.count("probe"))
+		require.Equal(t, 2, restarted.count("empty Txn"))
 	})
 }
 

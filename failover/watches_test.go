@@ -99,7 +99,7 @@ func TestWatch_LeavesAMemberThatStaysBad(t *testing.T) {
 					require.Equal(t, 1, c.count("Watch"))
 					c.forget()
 					time.Sleep(time.Minute)
-					require.Zero(t, c.count("probe"), "no watch is left behind")
+					require.Zero(t, c.probes(), "no watch is left behind")
 				})
 			})
 		}

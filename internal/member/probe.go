@@ -11,18 +11,18 @@ import (
 	"google.golang.org/grpc/balancer"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"example.com/etcd/concurrency/internal/rawclient"
 )
 
 // probeTimeout ends a probe that got lost, for instance behind a proxy.
 const probeTimeout = 5 * time.Second
 
-// probeKey is the key that etcd's own health check reads.
-const probeKey = "health"
+const rangeMethod = "/etcdserverpb.KV/Range"
 
-// sendProbe reports whether a member answers a linearizable read, which takes a leader with a quorum.
+// sendProbe reports whether a member answers a ping, which takes a leader with a quorum.
 func (s *selector) sendProbe(ctx context.Context, conn balancer.SubConn) bool {
-	read := &pb.RangeRequest{Key: []byte(probeKey), CountOnly: true}
-	return isAnswer(s.invoke(ctx, conn, "/etcdserverpb.KV/Range", read, new(pb.RangeResponse)))
+	return isAnswer(s.invoke(ctx, conn, rangeMethod, rawclient.NewPing(), new(pb.RangeResponse)))
 }
 
 // sendEmptyTxn asks a member for nothing but a header, which a probe without permission doesn't get.

@@ -65,7 +65,7 @@ func (s *tokenStream) ping() {
 	s.mu.Unlock()
 	if due {
 		// Before etcd 3.5.6, a refusal silences the watch that has the ID of the request, and the first one has 0.
-		noKeys := &pb.WatchCreateRequest{Key: []byte(probeKey), RangeEnd: []byte(probeKey), WatchId: -1}
+		noKeys := &pb.WatchCreateRequest{Key: []byte(rawclient.PingKey), RangeEnd: []byte(rawclient.PingKey), WatchId: -1}
 		// After an error, RecvMsg has the reason.
 		_ = s.ClientStream.SendMsg(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: noKeys}})
 	}

@@ -59,7 +59,7 @@ func (c *Client) leaderless(ctx context.Context) bool {
 			return false
 		}
 		if err := c.Ping(ctx); !errors.Is(err, rpctypes.ErrNoLeader) {
-			if err == nil {
+			if served(err) {
 				c.sawLeader()
 			}
 			return false
