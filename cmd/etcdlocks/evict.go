@@ -9,6 +9,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
+
+	"example.com/etcd/concurrency/internal/retry"
 )
 
 // eviction is the result of -evict.
@@ -60,10 +62,13 @@ func (l lock) holderWith(token int64) (holder, error) {
 // deleteKey deletes the holder's key unless its token has changed. A session uses the same key again
 // for its next Lock.
 func (c command) deleteKey(ctx context.Context, name string, h holder) error {
-	resp, err := c.etcd.Txn(ctx).
-		If(clientv3.Compare(clientv3.CreateRevision(h.Key), "=", h.Token)).
-		Then(clientv3.OpDelete(h.Key)).
-		Commit()
+	conn := retry.NewClient(c.etcd.Client)
+	resp, err := retry.Write(ctx, conn, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+		return conn.KV().Txn(ctx).
+			If(clientv3.Compare(clientv3.CreateRevision(h.Key), "=", h.Token)).
+			Then(clientv3.OpDelete(h.Key)).
+			Commit()
+	})
 	if refused(err) {
 		return fmt.Errorf("nothing was evicted: %w", err)
 	}

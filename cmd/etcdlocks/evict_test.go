@@ -7,9 +7,12 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
 )
 
 func TestEvict_Holder(t *testing.T) {
@@ -61,6 +64,23 @@ func TestEvict_KeyIsReusedAfterTheRead(t *testing.T) {
 	c := command{etcd: &connection{Client: client}, out: &output{}}
 	require.ErrorContains(t, c.deleteKey(t.Context(), "report", read), "nothing was evicted")
 	require.Len(t, etcdtest.Keys(t, client, "report/"), 1)
+}
+
+func TestEvict_DuringAHandOver(t *testing.T) {
+	client := cluster(t)
+	m := hold(t, openSession(t, client), "report")
+
+	faults, options := fault.Intercept()
+	config := etcdtest.ClientConfig(client.Endpoints()...)
+	config.DialOptions = append(config.DialOptions, options...)
+	refused, err := clientv3.New(config)
+	require.NoError(t, err)
+	defer refused.Close()
+	faults.Refuse(fault.Txn, 2, codes.Unknown, "raft proposal dropped")
+
+	c := command{etcd: &connection{Client: refused}, out: &output{}}
+	require.NoError(t, c.deleteKey(t.Context(), "report", holder{Key: m.Key(), Token: m.Rev()}))
+	require.Empty(t, etcdtest.Keys(t, client, "report/"))
 }
 
 func TestEvict_PermitThatMayBeWaiting(t *testing.T) {

@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
@@ -86,6 +87,7 @@ func TestSTM_CommitWithoutAQuorum(t *testing.T) {
 				began := time.Now()
 				_, err := concurrency.NewSTM(c, write([]string{"x"}), concurrency.WithAbortContext(ctx))
 				require.ErrorIs(t, err, tc.want)
+				require.Equal(t, tc.want == rpctypes.ErrTimeout, errors.Is(err, concurrency.ErrCommitUnknown), "the others were refused")
 				require.WithinDuration(t, began.Add(tc.after), time.Now(), time.Second)
 				require.LessOrEqual(t, float64(refusals.Load()), 10+4*tc.after.Seconds(), "the pauses grow")
 				if tc.want == nil {
