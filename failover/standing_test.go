@@ -6,15 +6,18 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+	"weak"
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/namespace"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/perclient"
 )
 
 // The tests in this file are about the stream of renewals that a client with a password keeps open without a session.
@@ -26,6 +29,10 @@ func openBriefSession(t *testing.T, client *clientv3.Client) {
 	time.Sleep(time.Second) // the stream logs in
 }
 
+func copyOf(client *clientv3.Client) *clientv3.Client {
+	return new(*client) //nolint:govet // programs do it, and earlier clients have no lock to copy
+}
+
 func TestStandingStream_ServesLaterSessions(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
 		client := c.clientWith(nil, withPassword(t, c))
@@ -35,6 +42,46 @@ func TestStandingStream_ServesLaterSessions(t *testing.T) {
 			runtime.GC()
 		}
 		require.Equal(t, 1, c.count("LeaseKeepAlive"))
+	})
+}
+
+func TestStandingStream_IsSharedByCopies(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.clientWith(nil, withPassword(t, c))
+		c.forget()
+		for name, start := range services {
+			for range 3 {
+				tenant := copyOf(client)
+				tenant.KV = namespace.NewKV(client.KV, "")
+				tenant.Lease = namespace.NewLease(client.Lease, "")
+				call := start(t, tenant)
+				time.Sleep(time.Minute) // enough for renewals
+				runtime.GC()
+				require.NoError(t, call(t.Context()), name)
+			}
+		}
+
+		require.Equal(t, 1, c.count("LeaseKeepAlive"))
+		require.Equal(t, 1+c.count("Watch"), c.count("Authenticate"))
+	})
+}
+
+func TestStandingStream_OfACopyEndsWithItsOwnLeaseAPI(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.clientWith(nil, withPassword(t, c))
+		tenant := copyOf(client)
+		tenant.Lease = clientv3.NewLease(client)
+		openBriefSession(t, tenant)
+		session, err := concurrency.NewSession(client, concurrency.WithTTL(10))
+		require.NoError(t, err)
+
+		state := weak.Make(perclient.Of(tenant))
+		require.NoError(t, tenant.Lease.Close())
+		time.Sleep(time.Minute)
+		runtime.GC()
+		require.Nil(t, state.Value())
+		require.NoError(t, session.Ctx().Err())
+		require.Equal(t, 2, c.count("LeaseKeepAlive"))
 	})
 }
 
