@@ -21,6 +21,7 @@ type call struct {
 	ctx      context.Context
 	cancel   context.CancelCauseFunc
 	isStream bool
+	isLogin  bool
 
 	route        atomic.Pointer[route] // set by the picker
 	memberID     atomic.Uint64         // set by the first response
@@ -62,15 +63,12 @@ func (s *selector) route(c *call) (st *stay, detach func() bool) {
 		return s.current.Load(), func() bool { return false }
 	}
 
-	group, token := &s.inFlight.requests, ""
+	token := ""
 	if c.isStream {
-		group, token = &s.inFlight.streams, rawclient.Token(s.current.Load().conn)
-	}
-	if c.isWait() {
-		group = &s.waits.streams
+		token = rawclient.Token(s.current.Load().conn)
 	}
 
-	brokenOff := group.join() // first, or a call could go to the old member and miss the move
+	brokenOff := s.groupOf(c).join() // first, or a call could go to the old member and miss the move
 	st = s.current.Load()
 	detach = context.AfterFunc(brokenOff, func() {
 		if c.isWait() {
@@ -81,6 +79,18 @@ func (s *selector) route(c *call) (st *stay, detach func() bool) {
 	})
 	c.route.Store(&route{s, st, detach, token})
 	return st, detach
+}
+
+func (s *selector) groupOf(c *call) *group {
+	switch {
+	case c.isWait():
+		return &s.waits.streams
+	case c.isStream:
+		return &s.inFlight.streams
+	case c.isLogin:
+		return &s.inFlight.logins
+	}
+	return &s.inFlight.requests
 }
 
 // answeredBy records the member that has sent a response.

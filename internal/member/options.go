@@ -19,10 +19,13 @@ import (
 // DialOptions installs the balancer and the interceptors.
 func DialOptions() []grpc.DialOption {
 	shared := new(logins)
-	return rawclient.Own(
+	options := rawclient.Own(
 		grpc.WithDisableServiceConfig(), // that of etcd's resolver, which asks for round_robin
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"`+balancerName+`": {}}]}`),
-		grpc.WithChainUnaryInterceptor(shared.intercept, interceptRefusedLogin, interceptRequest),
 		grpc.WithChainStreamInterceptor(interceptStream),
 	)
+	return append(options, rawclient.OwnOption{
+		DialOption:   grpc.WithChainUnaryInterceptor(shared.intercept, interceptRefusedLogin, interceptRequest),
+		SharesLogins: true,
+	})
 }

@@ -27,12 +27,14 @@ func interceptRequest(
 	sendBreakable := func() error {
 		c := newCall(ctx, false)
 		defer c.cancel(nil)
+		_, c.isLogin = req.(*pb.AuthenticateRequest)
+
 		err := invoke(c.ctx, method, req, resp, cc, opts...)
 		if r, ok := resp.(response); ok && err == nil && c.route.Load() != nil {
 			c.answeredBy(r.GetHeader())
 			c.route.Load().selector.inFlight.observe(r.GetHeader())
 		}
-		if _, isLogin := req.(*pb.AuthenticateRequest); isLogin && err != nil {
+		if c.isLogin && err != nil {
 			blameForLogin(c, err)
 		}
 		return c.explain(err)

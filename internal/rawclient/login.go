@@ -25,6 +25,17 @@ func (c *Client) CanLogIn() bool {
 	return c.tokens != nil && c.client.Username != "" && c.client.Password != ""
 }
 
+// StreamsShareLogins reports whether streams that are opened together cost only one login.
+func (c *Client) StreamsShareLogins() bool { return c.sharesLogins }
+
+func sharesLogins(client *v3.Client) bool {
+	options, _ := config[[]grpc.DialOption](client, "DialOptions")
+	return slices.ContainsFunc(options, func(o grpc.DialOption) bool {
+		own, ok := o.(OwnOption)
+		return ok && own.SharesLogins
+	})
+}
+
 // Token returns the token of a client that [Client.CanLogIn], or "" if it has none at the moment.
 func (c *Client) Token() string { return tokenIn(c.tokens.PerRPCCredentials()) }
 

@@ -11,6 +11,8 @@ type OwnOption struct {
 	grpc.DialOption
 	// Disconnected is set by an option that stands in for the connection.
 	Disconnected func() bool
+	// SharesLogins is set by an option that lets streams share a login.
+	SharesLogins bool
 }
 
 // Own marks the options as [OwnOption].
