@@ -2,6 +2,7 @@ package history_test
 
 import (
 	"encoding/json"
+	"fmt"
 	"io"
 	"strings"
 	"testing"
@@ -80,21 +81,20 @@ var cases = []struct {
 {"life":{"name":"a","token":5,"deleted":8,"gone":17}}`},
 	{"a key that nobody wants, while its session is answered", "stray here", `
 {"call":{"client":1,"package":"here","op":"Lock","name":"a","lease":7,"call":1,"return":90,"ended":80,"error":"context canceled"}}
-{"life":{"name":"a","token":5,"lease":7,"created":10,"deleted":30,"gone":7000000000}}` + strings.Repeat(`
-{"call":{"client":1,"package":"here","op":"TryLock","name":"b","lease":7,"call":5999999999,"return":6000000000}}`, 3)},
+{"life":{"name":"a","token":5,"lease":7,"created":10,"deleted":30,"gone":7000000000}}` + answeredAt(1, 2, 3, 4, 5, 6)},
+	{"a key that nobody wants, while its session is answered between outages", "", `
+{"call":{"client":1,"package":"here","op":"Lock","name":"a","lease":7,"call":1,"return":90,"ended":80,"error":"context canceled"}}
+{"life":{"name":"a","token":5,"lease":7,"created":10,"deleted":30,"gone":12000000000}}` + answeredAt(1, 2, 3, 5, 6, 7, 8, 10, 11)},
 	{"the key of a late join, until a paced read", "", `
 {"call":{"client":1,"package":"here","op":"Lock","name":"a","lease":7,"call":1,"return":90,"ended":80,"error":"context canceled"}}
-{"life":{"name":"a","token":5,"lease":7,"created":100,"deleted":30,"gone":7000000000}}` + strings.Repeat(`
-{"call":{"client":1,"package":"here","op":"TryLock","name":"b","lease":7,"call":5999999999,"return":6000000000}}`, 3)},
+{"life":{"name":"a","token":5,"lease":7,"created":100,"deleted":30,"gone":7000000000}}` + answeredAt(1, 2, 3, 4, 5, 6)},
 	{"the key of a late join, for longer than any pace", "stray here", `
 {"call":{"client":1,"package":"here","op":"Lock","name":"a","lease":7,"call":1,"return":90,"ended":80,"error":"context canceled"}}
-{"life":{"name":"a","token":5,"lease":7,"created":100,"deleted":30,"gone":17000000000}}` + strings.Repeat(`
-{"call":{"client":1,"package":"here","op":"TryLock","name":"b","lease":7,"call":15999999999,"return":16000000000}}`, 3)},
+{"life":{"name":"a","token":5,"lease":7,"created":100,"deleted":30,"gone":17000000000}}` + answeredAt(11, 12, 13, 14, 15, 16)},
 	{"a key that was held, and whose event is late", "stray here", `
 {"call":{"client":1,"package":"here","op":"Lock","name":"a","lease":7,"call":1,"return":20}}
 {"hold":{"client":1,"package":"here","name":"a","token":5,"lease":7,"start":20,"end":90}}
-{"life":{"name":"a","token":5,"lease":7,"created":100,"deleted":30,"gone":7000000000}}` + strings.Repeat(`
-{"call":{"client":1,"package":"here","op":"TryLock","name":"b","lease":7,"call":5999999999,"return":6000000000}}`, 3)},
+{"life":{"name":"a","token":5,"lease":7,"created":100,"deleted":30,"gone":7000000000}}` + answeredAt(1, 2, 3, 4, 5, 6)},
 	{"a key that nobody wants, and no server answers", "", `
 {"call":{"client":1,"package":"here","op":"Lock","name":"a","lease":7,"call":1,"return":90,"ended":80,"error":"context canceled"}}
 {"life":{"name":"a","token":5,"lease":7,"created":10,"deleted":30,"gone":7000000000}}` + strings.Repeat(`
@@ -102,8 +102,7 @@ var cases = []struct {
 	{"a key that is used", "", `
 {"call":{"client":1,"package":"here","op":"Lock","name":"a","lease":7,"call":1,"return":90,"ended":80,"error":"context canceled"}}
 {"life":{"name":"a","token":5,"lease":7,"created":10,"deleted":30,"gone":7000000000}}
-{"call":{"client":1,"package":"here","op":"Lock","name":"a","lease":7,"call":100,"return":5000000000,"ended":4999999999,"error":"context canceled"}}` + strings.Repeat(`
-{"call":{"client":1,"package":"here","op":"TryLock","name":"b","lease":7,"call":5999999999,"return":6000000000}}`, 3)},
+{"call":{"client":1,"package":"here","op":"Lock","name":"a","lease":7,"call":100,"return":5000000000,"ended":4999999999,"error":"context canceled"}}` + answeredAt(1, 2, 3, 4, 5, 6)},
 	{"before the deadline", "overlap here", `
 {"hold":{"client":1,"package":"here","name":"a","token":5,"start":10,"end":24,"deadline":25}}
 {"hold":{"client":2,"package":"here","name":"a","token":7,"start":20,"end":30}}
@@ -408,6 +407,15 @@ var cases = []struct {
 {"txn":{"client":1,"package":"here","writes":{"x":"1"},"call":1,"return":5,"unknown":true}}
 {"txn":{"client":2,"package":"here","reads":{"x":"1"},"call":7,"return":8}}
 {"commit":{"key":"x","value":"2","at":9}}`},
+}
+
+// answeredAt returns calls of the lease 7 that are answered at the given seconds.
+func answeredAt(seconds ...time.Duration) (calls string) {
+	for _, s := range seconds {
+		calls += fmt.Sprintf(`
+{"call":{"client":1,"package":"here","op":"TryLock","name":"b","lease":7,"call":%d,"return":%d}}`, s*time.Second-1, s*time.Second)
+	}
+	return calls
 }
 
 func TestChecks(t *testing.T) {
