@@ -75,19 +75,43 @@ func TestRolling_LoginThatIsLostEndsNoSession(t *testing.T) {
 	})
 }
 
+// stopWatchedMember stops the member that has the client's watch, while the others get a burst.
+func stopWatchedMember(c *cluster) {
+	for _, m := range c.members {
+		if m.count("Watch") > 0 {
+			m.server.Stop()
+		}
+	}
+	c.forget()
+	c.setAll(burst)
+}
+
 func TestRolling_HolderWatchesAgainAfterTheBurst(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
 		held := holdLock(t, c, c.clientWith(nil, withPassword(t, c)))
-
-		c.forget()
-		c.restartAll(func() { c.setAll(burst) })
+		stopWatchedMember(c)
 		time.Sleep(3 * time.Second)
-		require.Equal(t, 1, c.count("LeaseKeepAlive"))
-		require.Equal(t, 1, c.count("Authenticate"))
+		require.Zero(t, c.count("Watch"))
+		require.Equal(t, c.count("LeaseKeepAlive"), c.count("Authenticate"))
 
 		c.setAll(nil)
-		time.Sleep(5 * time.Second)
+		time.Sleep(time.Second)
 		require.Equal(t, 1, c.count("Watch"))
 		require.NoError(t, held.Err())
+	})
+}
+
+func TestRolling_HolderNoticesAnEvictionSoonAfterTheBurst(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		held := holdLock(t, c, c.clientWith(nil, withPassword(t, c)))
+		operator := c.client(withCredentials, asRoot)
+		stopWatchedMember(c)
+		time.Sleep(time.Second)
+		c.setAll(nil)
+
+		_, err := operator.Delete(t.Context(), "lock/", clientv3.WithPrefix())
+		require.NoError(t, err)
+		time.Sleep(600 * time.Millisecond)
+		require.ErrorIs(t, context.Cause(held), concurrency.ErrKeyDeleted)
 	})
 }
