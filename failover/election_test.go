@@ -2,6 +2,7 @@ package failover_test
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -10,7 +11,10 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
+	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
@@ -57,6 +61,33 @@ func TestElection_LocksAreSentAgainAndWritesAreNot(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The leader refuses writes while it hands over, and loses those that the followers forward.
+func TestElection_CommitOutlastsAHandOver(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.clientWith(nil)
+		require.Zero(t, load(t, 3, time.Second, time.Second, get(client)))
+
+		over := time.Now().Add(900 * time.Millisecond)
+		var writes atomic.Int64
+		c.setAll(only(func(string) (time.Duration, error) {
+			switch {
+			case time.Now().After(over):
+				return 0, nil
+			case writes.Add(1) == 1:
+				return 0, status.Error(codes.Unknown, "raft proposal dropped")
+			}
+			return 7 * time.Second, rpctypes.ErrGRPCTimeout
+		}, "Txn"))
+		within(t, 2*time.Second, func(ctx context.Context) error {
+			_, err := concurrency.NewSTM(client, func(stm concurrency.STM) error {
+				stm.Put("key", "value")
+				return nil
+			}, concurrency.WithAbortContext(ctx))
+			return err
+		})
+	})
 }
 
 func TestElection_ClientLeavesAFrozenLeaderAsSoonAsItIsOver(t *testing.T) {

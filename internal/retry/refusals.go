@@ -16,8 +16,7 @@ import (
 //
 // Only the texts are the same in all versions. The codes differ, so etcd's client may not recognize an older server's.
 const (
-	// newUnaryInterceptor in server/etcdserver/api/v3rpc/interceptor.go returns these two, and ErrNoLeader for a request
-	// that requires a leader, without calling the handler.
+	// newUnaryInterceptor in server/etcdserver/api/v3rpc/interceptor.go returns these two without calling the handler.
 	learnerText    = "etcdserver: rpc not supported for learner"
 	notCapableText = "etcdserver: not capable"
 
@@ -37,5 +36,6 @@ func refusedForNow(err error) bool {
 	return false
 }
 
-// refusedUnseen is [refusedForNow] including the lack of a leader.
+// refusedUnseen is [refusedForNow] including the lack of a leader. newUnaryInterceptor reports that too, to a request that
+// requires one.
 func refusedUnseen(err error) bool { return errors.Is(err, rpctypes.ErrNoLeader) || refusedForNow(err) }
