@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/perclient"
 )
 
@@ -63,6 +64,28 @@ func TestStandingStream_IsSharedByCopies(t *testing.T) {
 
 		require.Equal(t, 1, c.count("LeaseKeepAlive"))
 		require.Equal(t, 1+c.count("Watch"), c.count("Authenticate"))
+	})
+}
+
+func TestStandingStream_OutlastsTheCopyThatHasOpenedIt(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.clientWith(nil, withPassword(t, c))
+		tenant := copyOf(client)
+		openBriefSession(t, tenant)
+		other := c.clientWith(nil, withCredentials)
+		require.NoError(t, other.Close())
+		etcdtest.Settle()
+		*tenant = *other //nolint:govet // see copyOf
+
+		session, err := concurrency.NewSession(client, concurrency.WithTTL(10))
+		require.NoError(t, err)
+		for _, m := range c.members {
+			if m.count("LeaseKeepAlive") > 0 {
+				m.set(frozen)
+			}
+		}
+		time.Sleep(time.Minute)
+		require.NoError(t, session.Ctx().Err())
 	})
 }
 

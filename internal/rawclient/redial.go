@@ -42,7 +42,7 @@ func (c *Client) Redial() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.needed = time.Now()
-	if !r.planned && c.client.ActiveConnection() != nil {
+	if !r.planned && c.conn != nil {
 		r.began = r.needed
 		c.dial()
 	}
@@ -51,15 +51,14 @@ func (c *Client) Redial() {
 // Connect calls Redial if the client has no connection, even if it has not tried yet. Call it before a
 // request that would wait for one.
 func (c *Client) Connect() {
-	if conn := c.client.ActiveConnection(); conn != nil && conn.GetState() != connectivity.Ready {
+	if c.conn != nil && c.conn.GetState() != connectivity.Ready {
 		c.Redial()
 	}
 }
 
 // Disconnected reports whether the client has no connection, although it has tried to get one.
 func (c *Client) Disconnected() bool {
-	conn := c.client.ActiveConnection()
-	return conn != nil && disconnected(conn.GetState())
+	return c.conn != nil && disconnected(c.conn.GetState())
 }
 
 func disconnected(state connectivity.State) bool {
@@ -69,7 +68,7 @@ func disconnected(state connectivity.State) bool {
 // dial makes one attempt and plans the next. The caller holds c.redial.mu.
 func (c *Client) dial() {
 	r := &c.redial
-	resetBackoff(c.client.ActiveConnection())
+	resetBackoff(c.conn)
 	r.planned = true
 	pause := min(max(time.Since(r.began)/20, minRedialPause), maxRedialPause)
 	time.AfterFunc(pause-rand.N(pause/10), func() {
@@ -80,7 +79,7 @@ func (c *Client) dial() {
 			r.asked, r.reason = time.Time{}, nil
 			return
 		}
-		if c.client.ActiveConnection().GetState() == connectivity.TransientFailure && time.Since(r.asked) >= reasonPause {
+		if c.conn.GetState() == connectivity.TransientFailure && time.Since(r.asked) >= reasonPause {
 			r.asked = time.Now()
 			go c.askForReason()
 		}
@@ -93,7 +92,7 @@ func (c *Client) dial() {
 func (c *Client) askForReason() {
 	ctx, cancel := context.WithTimeout(c.Ctx(), minRedialPause)
 	defer cancel()
-	_, err := pb.NewMaintenanceClient(c.client.ActiveConnection()).Status(ctx, &pb.StatusRequest{}, grpc.WaitForReady(false))
+	_, err := pb.NewMaintenanceClient(c.conn).Status(ctx, &pb.StatusRequest{}, grpc.WaitForReady(false))
 	r := &c.redial
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -115,12 +114,11 @@ func (c *Client) ConnectionError() error {
 
 // AwaitConnection returns when the client is no longer [Client.Disconnected], or ctx is done.
 func (c *Client) AwaitConnection(ctx context.Context) {
-	conn := c.client.ActiveConnection()
-	if conn == nil {
+	if c.conn == nil {
 		return
 	}
-	for state := conn.GetState(); disconnected(state) && conn.WaitForStateChange(ctx, state); {
-		state = conn.GetState()
+	for state := c.conn.GetState(); disconnected(state) && c.conn.WaitForStateChange(ctx, state); {
+		state = c.conn.GetState()
 	}
 }
 
