@@ -67,6 +67,19 @@ func TestStandingStream_IsSharedByCopies(t *testing.T) {
 	})
 }
 
+func TestStandingStream_TellsEachCopyWhyItFails(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.clientWith(nil, withPassword(t, c))
+		openBriefSession(t, client)
+		session, err := concurrency.NewSession(copyOf(client), concurrency.WithTTL(30))
+		require.NoError(t, err)
+
+		c.restartAll(func() { c.setAll(refusing(rpctypes.ErrGRPCNoLeader)) })
+		time.Sleep(time.Until(session.Deadline()) - time.Second)
+		require.ErrorContains(t, session.Health(), "no leader")
+	})
+}
+
 func TestStandingStream_OutlastsTheCopyThatHasOpenedIt(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
 		client := c.clientWith(nil, withPassword(t, c))
