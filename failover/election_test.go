@@ -1,6 +1,7 @@
 package failover_test
 
 import (
+	"cmp"
 	"context"
 	"sync/atomic"
 	"testing"
@@ -23,7 +24,7 @@ import (
 func (c *cluster) elect(d time.Duration) {
 	over := time.Now().Add(d)
 	c.setAll(func(kind string) (time.Duration, error) {
-		if left := time.Until(over); left <= 0 || kind != "Put" && kind != "Txn" {
+		if left := time.Until(over); left <= 0 || kind != "Put" && kind != "Txn" && kind != "Authenticate" {
 			return left, nil
 		}
 		return 7 * time.Second, rpctypes.ErrGRPCTimeout
@@ -63,13 +64,29 @@ func TestElection_LocksAreSentAgainAndWritesAreNot(t *testing.T) {
 	}
 }
 
-// The leader refuses writes while it hands over, and loses those that the followers forward.
+func TestElection_LoginIsSentAgain(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.client(withPassword(t, c))
+		c.elect(time.Second)
+		within(t, 2*time.Second, func(ctx context.Context) error {
+			created := <-client.Watch(ctx, "key", clientv3.WithCreatedNotify())
+			return cmp.Or(ctx.Err(), created.Err())
+		})
+	})
+}
+
 func TestElection_CommitOutlastsAHandOver(t *testing.T) {
+	t.Run("Slow", func(t *testing.T) { commitDuringAHandOver(t, 900*time.Millisecond, 2*time.Second) })
+	t.Run("ShortDeadline", func(t *testing.T) { commitDuringAHandOver(t, 100*time.Millisecond, 500*time.Millisecond) })
+}
+
+// The leader refuses writes while it hands over, and loses those that the followers forward.
+func commitDuringAHandOver(t *testing.T, handOver, timeout time.Duration) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
 		client := c.clientWith(nil)
 		require.Zero(t, load(t, 3, time.Second, time.Second, get(client)))
 
-		over := time.Now().Add(900 * time.Millisecond)
+		over := time.Now().Add(handOver)
 		var writes atomic.Int64
 		c.setAll(only(func(string) (time.Duration, error) {
 			switch {
@@ -80,7 +97,7 @@ func TestElection_CommitOutlastsAHandOver(t *testing.T) {
 			}
 			return 7 * time.Second, rpctypes.ErrGRPCTimeout
 		}, "Txn"))
-		within(t, 2*time.Second, func(ctx context.Context) error {
+		within(t, timeout, func(ctx context.Context) error {
 			_, err := concurrency.NewSTM(client, func(stm concurrency.STM) error {
 				stm.Put("key", "value")
 				return nil

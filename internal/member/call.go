@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"sync/atomic"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
@@ -87,8 +88,8 @@ func (s *selector) groupOf(c *call) *group {
 		return &s.waits.streams
 	case c.isStream:
 		return &s.inFlight.streams
-	case c.isLogin:
-		return &s.inFlight.logins
+	case c.isLogin && time.Now().Before(s.current.Load().burstUntil):
+		return &s.inFlight.burst
 	}
 	return &s.inFlight.requests
 }

@@ -4,23 +4,28 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
+// followTime is how long the streams and requests of a client take to log in elsewhere when their member has gone.
+const followTime = time.Second
+
 // inFlight breaks off the calls of one client.
 type inFlight struct {
-	requests, logins, streams group
-	term                      atomic.Uint64 // the highest of etcd's leader in a response; zero before the first
+	requests, streams group
+	term              atomic.Uint64 // the highest of etcd's leader in a response; zero before the first
+
+	// burst has the logins that are sent because a member has gone. An election does not break them off. When etcd's leader
+	// stops gracefully, all its clients log in elsewhere as it hands over, and a member checks the password of a canceled
+	// login too. If the hand-over does lose one, a session gets a spare, and a watch waits for etcd's timeout.
+	burst group
 }
 
 // observe has the requests sent again if a response of the member in use shows that there was an election. A
 // member forwards writes to the leader that it knows. If that one has failed they are lost, and the member
 // says so only after its timeout of 7 s.
-//
-// Logins are left alone. One that meets an election fails by itself, unless it has just passed its read, and then it gets
-// a spare. But when etcd's leader stops gracefully, its clients log in elsewhere before they learn of the hand-over. A second
-// login of each would double the burst, because a member checks the password of a canceled one too.
 //
 // Older terms are ignored. etcd's gRPC proxy keeps them in its cache for as long as a key does not change.
 func (f *inFlight) observe(header *pb.ResponseHeader) {
