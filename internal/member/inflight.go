@@ -17,9 +17,10 @@ type inFlight struct {
 	requests, streams group
 	term              atomic.Uint64 // the highest of etcd's leader in a response; zero before the first
 
-	// burst has the logins that are sent because a member has gone. An election does not break them off. When etcd's leader
-	// stops gracefully, all its clients log in elsewhere as it hands over, and a member checks the password of a canceled
-	// login too. If the hand-over does lose one, a session gets a spare, and a watch waits for etcd's timeout.
+	// burst has the logins that are sent within followTime after the member in use has gone. An election does not break them
+	// off. When etcd's leader stops gracefully, all its clients log in elsewhere as it hands over, and a member checks the
+	// password of a canceled login too. If an election does lose one, a session gets a spare, and a watch of the program
+	// fails with etcd's timeout, as it does without the failover options.
 	burst group
 }
 
