@@ -3,6 +3,7 @@
 package promlocks_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -39,6 +40,15 @@ func TestAlerts(t *testing.T) {
 			for range 3 {
 				r := f.busyReplica()
 				f.after(time.Minute, func() { r.network.Stall(length) })
+			}
+		}
+	}
+	failingAfter := func(term time.Duration) func(*fleet) {
+		work := func(ctx context.Context) error { return cmp.Or(sleep(ctx, term), fail(ctx)) }
+		return func(f *fleet) {
+			for range 3 {
+				r := f.replica()
+				f.after(0, func() { f.runLeader(f.ctx, r, "leader", work, concurrency.WithRestart(func(error) {})) })
 			}
 		}
 	}
@@ -143,6 +153,14 @@ func TestAlerts(t *testing.T) {
 				}
 			},
 			firing: []string{"ElectionHasNoLeader"},
+		},
+		"restarted work always fails at once": {
+			start:  failingAfter(0),
+			firing: []string{"ElectionHasNoLeader", "LockLost"},
+		},
+		"restarted work always fails after a while": {
+			start:  failingAfter(20 * time.Second),
+			firing: []string{"LockLost"},
 		},
 		"one candidate gives up": {
 			start: func(f *fleet) {
@@ -279,8 +297,8 @@ func (f *fleet) lead(r *replica, name string, d time.Duration) {
 	f.runLeader(f.ctx, r, name, func(ctx context.Context) error { return sleep(ctx, d) })
 }
 
-func (f *fleet) runLeader(ctx context.Context, r *replica, name string, work func(context.Context) error) {
-	_ = concurrency.RunLeader(ctx, r.client, name, "", work, concurrency.WithTTL(10), concurrency.WithTrace(r.trace))
+func (f *fleet) runLeader(ctx context.Context, r *replica, name string, work func(context.Context) error, opts ...concurrency.LeaderOption) {
+	_ = concurrency.RunLeader(ctx, r.client, name, "", work, append(opts, concurrency.WithTTL(10), concurrency.WithTrace(r.trace))...)
 }
 
 func (f *fleet) transact(r *replica, conflicts int) {

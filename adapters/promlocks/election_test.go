@@ -53,8 +53,8 @@ type candidate struct {
 	ctx context.Context
 }
 
-func (c candidate) run(work func(context.Context) error) error {
-	return concurrency.RunLeader(c.ctx, c.client, "job", "", work, concurrency.WithTTL(10), concurrency.WithTrace(c.trace))
+func (c candidate) run(work func(context.Context) error, opts ...concurrency.LeaderOption) error {
+	return concurrency.RunLeader(c.ctx, c.client, "job", "", work, append(opts, concurrency.WithTTL(10), concurrency.WithTrace(c.trace))...)
 }
 
 func (c candidate) session(opts ...concurrency.SessionOption) *concurrency.Session {
@@ -176,4 +176,25 @@ func TestTrace_CandidateThatHasLeft(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestTrace_RestartAfterAFailureCountsAsALoss(t *testing.T) {
+	const lost = `lock_lost_total{cause="other",name="job"}`
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		c := candidate{newReplica(b, "replica"), t, ctx}
+		require.Error(t, c.run(fail))
+		require.Zero(t, scrape(t, c.registry)[lost], "without the option")
+
+		failures := 0
+		require.Error(t, c.run(fail, concurrency.WithRestart(func(error) {
+			failures++
+			values := scrape(t, c.registry)
+			require.EqualValues(t, failures, values[lost])
+			require.Contains(t, values, `election_leading{name="job"}`)
+		})))
+		require.Greater(t, failures, 1)
+	})
 }

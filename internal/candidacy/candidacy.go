@@ -4,10 +4,11 @@
 //
 //   - The work never runs twice at once, and the candidate resigns only after the work has returned.
 //   - A round does not campaign before it has tried to revoke the lease of the previous one.
-//   - No report of a leader runs after [Run].
+//   - No report of a leader or an error runs after [Run].
 //
 // candidacy.go has the rounds, and uses the other files, which know nothing of each other: sessions.go opens and closes
-// the sessions, term.go judges the result of the work, and status.go and report.go keep the program informed.
+// the sessions, term.go judges the result of the work, backoff.go spaces out the restarts of WithRestart, and status.go and
+// report.go keep the program informed.
 package candidacy
 
 import (
@@ -40,6 +41,7 @@ type Config struct {
 	NewTracer   func() *hooks.Tracer
 	Leaders     func(observe.Leader) // may be nil
 	Status      *Status              // may be nil
+	Report      func(error)          // of WithRestart, or nil
 
 	// NewElection returns a handle on a new session, and the work to call when that handle leads.
 	NewElection func(*lease.Lease) (*lock.Election, Work)
@@ -80,6 +82,7 @@ type candidacy struct {
 
 	shared   *perclient.State
 	sessions sessions
+	backoff  backoff
 	hadRoom  bool // the store was not full from the start
 }
 
@@ -107,18 +110,58 @@ func (c *candidacy) run(ctx context.Context) error {
 			return err
 		}
 
-		outcome, err := c.round(running)
+		var t term
+		outcome, err := c.round(running, &t)
+		c.backoff.noteTerm(t.length)
+
 		switch outcome {
 		case workFinished, failedForGood:
-			return err
+			if c.Report == nil || !t.began && lease.InvalidConfig(err) {
+				return err
+			}
+			c.prepareRestart(ctx, &t, err)
+			c.pause(running, c.backoff.next())
 		case leadershipLost:
+			c.report(t.failure())
 			failures = 0
 			c.pause(running, retry.Backoff(failures))
 		case failedForNow:
 			c.pause(running, retry.Backoff(failures))
 		case storeFull:
+			c.report(err)
 			c.pause(running, retry.Jitter(fullStorePause))
 		}
+	}
+}
+
+// prepareRestart follows a round that would have ended RunLeader with err, but for WithRestart.
+func (c *candidacy) prepareRestart(ctx context.Context, t *term, err error) {
+	switch {
+	case t.began:
+		err = t.failure()
+	case c.stopped(ctx) != nil:
+		return // err may only say that the client was closed
+	case errors.Is(err, rpctypes.ErrLeaseNotFound):
+		c.sessions.forgetGivenLease() // no retry brings it back
+	}
+	if err == nil {
+		return
+	}
+
+	var token int64
+	if t.interruption == nil { // a loss has had its own event
+		token = t.token
+	}
+	c.Status.ended(err)
+	c.NewTracer().LeftTerm(ctx, c.Name, token, err)
+	c.report(err)
+}
+
+// report passes an error to the function of WithRestart. The round has resigned by then. If an outage has prevented that,
+// the key stays until the next round or the end of its lease, so a slow report or a backoff can cost a successor up to a TTL.
+func (c *candidacy) report(err error) {
+	if c.Report != nil && err != nil {
+		c.Report(err)
 	}
 }
 
@@ -138,22 +181,21 @@ func (c *candidacy) pause(ctx context.Context, d time.Duration) {
 	retry.Sleep(ctx, d)
 }
 
-// round opens a session, campaigns, calls the work if it is elected, and closes the session. The error is the result
-// of the work, or else the reason why that was not called.
-func (c *candidacy) round(ctx context.Context) (roundOutcome, error) {
+// round opens a session, campaigns, calls the work if it is elected, and closes the session. It records the term in t.
+// The error is the result of the work, or else the reason why that was not called.
+func (c *candidacy) round(ctx context.Context, t *term) (roundOutcome, error) {
 	l, err := c.sessions.open(ctx, c.NewTracer())
 	if err != nil {
 		c.Status.ended(err)
 		return c.outcomeOfFailure(ctx, err), err
 	}
-	var t term
 	defer func() { c.sessions.close(ctx, l, t.began) }() // even if the work panics
 	c.Status.opened(l)
 	c.sessions.revokePrevious(ctx, l)
 
 	e, work := c.NewElection(l)
 	err = e.Serve(ctx, c.Value, func(ctx context.Context) error {
-		c.serve(ctx, e, work, &t)
+		c.serve(ctx, e, work, t)
 		return nil // so that err is only about the leadership
 	})
 	c.Status.ended(err)
@@ -177,12 +219,14 @@ func (c *candidacy) round(ctx context.Context) (roundOutcome, error) {
 
 // serve calls the work of an elected candidate, and records in t how that has ended.
 func (c *candidacy) serve(ctx context.Context, e *lock.Election, work Work, t *term) {
-	t.began = true
 	ticket := lock.Ticket{Key: e.Ticket().Key, Rev: e.LastRev()}
+	t.began, t.token = true, ticket.Rev
 	c.Status.elected(ctx, observe.Leader{Key: ticket.Key, Rev: ticket.Rev, Value: c.Value, Revision: e.Header().GetRevision()})
 
+	start := time.Now()
 	t.result = work(ctx)
-	t.interruption = context.Cause(ctx)
+	t.length = time.Since(start)
+	t.interruption, t.ctxErr = context.Cause(ctx), ctx.Err()
 
 	// etcd may reject a write before the watch has reported the loss. Only a read tells that from a guard that has
 	// failed for another reason: a resignation that is retried cannot know who has deleted the key.

@@ -55,7 +55,7 @@ func (l *Lease) grant(ctx context.Context, ttl int64, caller *retry.Caller) (got
 func (l *Lease) adopt(ctx context.Context, caller *retry.Caller) (leaseStatus, error) {
 	got, err := retry.Call(ctx, caller, l.timeToLive)
 	if err == nil && l.clock.margin >= got.ttl {
-		err = marginError(l.clock.margin, got.ttl)
+		err = marginError{l.clock.margin, got.ttl}
 	}
 	return got, err
 }

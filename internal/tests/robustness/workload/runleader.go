@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
@@ -21,6 +22,7 @@ type candidacy struct {
 	ttl, margin time.Duration
 	given       clientv3.LeaseID          // of WithLease, or 0
 	status      *concurrency.LeaderStatus // of WithStatus, or nil
+	restarts    bool                      // it has WithRestart
 
 	working atomic.Bool
 	last    *term // nil until the work has returned once
@@ -33,9 +35,10 @@ type term struct {
 	returned    time.Duration
 	result      error
 	interrupted bool // its context had ended when it returned
+	reported    bool // to the function of WithRestart
 }
 
-// final reports whether RunLeader has to return the result of the term. It is called after the resignation.
+// final reports whether RunLeader has to return the result of the term, or else back off. It is called after the resignation.
 func (t *term) final() bool {
 	// Any other cause has come between the return of the work and the resignation.
 	resigned := errors.Is(context.Cause(t.ctx), concurrency.ErrElectionNotLeader)
@@ -54,6 +57,7 @@ func (w *worker) runLeader(ctx context.Context) {
 		if w.rnd.IntN(2) == 0 {
 			c.status = &status
 		}
+		c.restarts = w.rnd.IntN(3) == 0
 
 		op := "RunLeader"
 		if !w.Plan.Undisclosed && w.rnd.IntN(4) == 0 {
@@ -93,8 +97,31 @@ func (c *candidacy) run(ctx context.Context) error {
 	if c.rnd.IntN(3) == 0 {
 		opts = append(opts, concurrency.WithTrace(c.newTrace()))
 	}
+	if c.restarts {
+		opts = append(opts, concurrency.WithRestart(c.report))
+	}
 	work := func(leading context.Context, e *concurrency.Election) error { return c.serve(ctx, leading, e) }
 	return concurrency.RunLeader(ctx, c.client, runElection, c.value, work, opts...)
+}
+
+// report is the function for WithRestart.
+func (c *candidacy) report(err error) {
+	if err != errWork {
+		leaseWasGone := c.given != 0 && errors.Is(err, rpctypes.ErrLeaseNotFound)
+		c.expect("run", injected(err) || leaseWasGone, "WithRestart reports %v", err)
+		return
+	}
+
+	due := c.awaitsReport()
+	c.expect("run", due, "WithRestart reports a failure of the work twice")
+	if due {
+		c.last.reported = true
+		c.expect("run", c.last.session.Ctx().Err() != nil, "WithRestart reports a failure, and its session lives")
+	}
+}
+
+func (c *candidacy) awaitsReport() bool {
+	return c.restarts && c.last != nil && c.last.result == errWork && !c.last.reported
 }
 
 // followLeaders returns the function for WithLeaders, which must not be running or be called once stop is.
@@ -199,7 +226,9 @@ func (c *candidacy) checkNewTerm(s *concurrency.Session) {
 
 	c.Judged("run")
 	switch former := c.last.session; {
-	case c.last.final():
+	case c.awaitsReport():
+		c.violate("run", "RunLeader leads again, and has not reported the failure of its work")
+	case c.last.final() && !c.restarts:
 		c.violate("run", "RunLeader leads again after its work has finished with %v", c.last.result)
 	case former.Ctx().Err() == nil:
 		c.violate("run", "RunLeader leads again, and its former session lives")
@@ -235,6 +264,9 @@ func (c *candidacy) checkReturn(err error) {
 	}
 
 	switch t := c.last; {
+	case c.restarts:
+		c.expect("run", err != nil && err != errWork, "RunLeader returned %v in spite of WithRestart", err)
+		c.expect("run", !c.awaitsReport(), "RunLeader has returned, and has not reported the failure of its work")
 	case t != nil && t.final():
 		c.expect("run", errors.Is(err, t.result), "RunLeader returned %v after its work had finished with %v", err, t.result)
 	case t == nil || t.interrupted:
