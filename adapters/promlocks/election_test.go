@@ -53,8 +53,8 @@ type candidate struct {
 	ctx context.Context
 }
 
-func (c candidate) run(work func(context.Context) error, opts ...concurrency.LeaderOption) error {
-	return concurrency.RunLeader(c.ctx, c.client, "job", "", work, append(opts, concurrency.WithTTL(10), concurrency.WithTrace(c.trace))...)
+func (c candidate) run(work func(context.Context) error) error {
+	return concurrency.RunLeader(c.ctx, c.client, "job", "", work, concurrency.WithTTL(10), concurrency.WithTrace(c.trace))
 }
 
 func (c candidate) session(opts ...concurrency.SessionOption) *concurrency.Session {
@@ -189,7 +189,13 @@ func TestTrace_RestartAfterAFailureCountsAsALoss(t *testing.T) {
 		require.Zero(t, scrape(t, c.registry)[lost], "without the option")
 
 		failures := 0
-		require.Error(t, c.run(fail, concurrency.WithRestart(func(error) {
+		work := func(ctx context.Context, e *concurrency.Election) error {
+			if failures == 1 {
+				defer e.Resign(ctx)
+			}
+			return fail(ctx)
+		}
+		require.Error(t, concurrency.RunLeader(ctx, c.client, "job", "", work, concurrency.WithTrace(c.trace), concurrency.WithRestart(func(error) {
 			failures++
 			values := scrape(t, c.registry)
 			require.EqualValues(t, failures, values[lost])

@@ -149,7 +149,7 @@ func (c *candidacy) prepareRestart(ctx context.Context, t *term, err error) {
 	}
 
 	var token int64
-	if t.interruption == nil { // a loss has had its own event
+	if t.endedByWork() { // a loss or the end of the session has had its own event
 		token = t.token
 	}
 	c.Status.ended(err)
