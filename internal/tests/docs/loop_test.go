@@ -39,6 +39,13 @@ func elect(ctx context.Context, client *clientv3.Client, work func(context.Conte
 	}
 }
 
+func TestLoop(t *testing.T) {
+	concurrencytest.TestElectionLoop(t, 30, func(ctx context.Context, client *clientv3.Client, name string, work func(context.Context) error) error {
+		elect(ctx, client, func(ctx context.Context, _ *concurrency.Election) error { return work(ctx) })
+		return nil
+	})
+}
+
 // outage is much longer than the TTL of elect.
 const outage = 100 * time.Second
 

@@ -1,12 +1,7 @@
-// These are election loops for the test of docs/migration.md, which runs them in virtual time. TestLoopTest adds that
-// page's functions to this file, and renames its runLoop to runLeader.
-
-package main
+package concurrencytest_test
 
 import (
 	"context"
-	"flag"
-	"log"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -14,36 +9,31 @@ import (
 	"example.com/etcd/concurrency"
 )
 
+// This file has election loops, with and without flaws, for the tests of TestElectionLoop.
+
 type job = func(context.Context) error
 
-var loops = map[string]func(context.Context, *clientv3.Client, string, job){
-	"RunLeader":                       runLeader,
-	"the page's loop":                 runElect,
-	"no flaw":                         loop{}.run,
-	"exits and is restarted":          loop{maxFailures: 1, endsAfterFailure: true, endsAfterTerm: true}.supervise,
-	"tries one session":               loop{maxFailures: 1}.run,
-	"tries ten sessions":              loop{maxFailures: 10}.run,
-	"ends after a failed campaign":    loop{endsAfterFailure: true}.run,
-	"ends after its term":             loop{endsAfterTerm: true}.run,
-	"keeps its session":               loop{keepsSession: true}.run,
-	"works until it is elected again": loop{keepsWorking: true}.run,
-	"works until another leads":       loop{keepsWorking: true, followsLeaders: true}.run,
-	"sleeps in the background":        loop{sleeps: true}.run,
-	"sleeps, and tries one session":   loop{sleeps: true, maxFailures: 1}.run,
-	"locks a Mutex":                   loop{usesMutex: true}.run,
-	"locks, and keeps its session":    loop{usesMutex: true, keepsSession: true}.run,
-	"locks, and keeps working":        loop{usesMutex: true, keepsWorking: true}.run,
-	"never works":                     func(context.Context, *clientv3.Client, string, job) {},
+func runLeader(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	return concurrency.RunLeader(ctx, client, election, name, work, concurrency.WithTTL(30), concurrency.WithRestart(func(error) {}))
 }
 
-var chosen = flag.String("loop", "", "the loop to test")
+func neverWork(context.Context, *clientv3.Client, string, job) error { return nil }
 
-func runLoop(ctx context.Context, client *clientv3.Client, name string, work job) {
-	loops[*chosen](ctx, client, name, work)
+func ignoreShutdown(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	return runLeader(context.WithoutCancel(ctx), client, name, work)
 }
 
-func runElect(ctx context.Context, client *clientv3.Client, _ string, work job) {
-	elect(ctx, client, func(ctx context.Context, _ *concurrency.Election) error { return work(ctx) })
+func workThroughShutdown(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	lead := func(_ context.Context, e *concurrency.Election) error { return work(e.Ctx()) }
+	return concurrency.RunLeader(ctx, client, election, name, lead, concurrency.WithTTL(30))
+}
+
+func stopLate(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	return runLeader(ctx, client, name, func(leading context.Context) error {
+		late, cancel := context.WithCancel(ctx)
+		context.AfterFunc(leading, func() { time.AfterFunc(time.Second, cancel) })
+		return work(late)
+	})
 }
 
 // A loop is safe if it is the zero value.
@@ -56,11 +46,13 @@ type loop struct {
 	followsLeaders   bool // and stops working when another replica leads
 	usesMutex        bool // instead of an Election
 	sleeps           bool // in a goroutine for which the loop does not wait
+
+	backoff time.Duration // beyond a second
 }
 
 const election = "leaders/cleaner"
 
-func (l loop) run(ctx context.Context, client *clientv3.Client, name string, work job) {
+func (l loop) run(ctx context.Context, client *clientv3.Client, name string, work job) error {
 	if l.sleeps {
 		go func() {
 			for ctx.Err() == nil {
@@ -70,13 +62,12 @@ func (l loop) run(ctx context.Context, client *clientv3.Client, name string, wor
 	}
 
 	stopWork := func() {}
-	for failures := 0; ctx.Err() == nil; time.Sleep(time.Second) {
+	for failures := 0; ctx.Err() == nil; time.Sleep(time.Second + l.backoff) {
 		s, err := concurrency.NewSession(client, concurrency.WithTTL(30), concurrency.WithContext(ctx))
 		if err != nil {
 			failures++
 			if failures == l.maxFailures {
-				log.Print("giving up: ", err)
-				return
+				return err
 			}
 			continue
 		}
@@ -93,9 +84,10 @@ func (l loop) run(ctx context.Context, client *clientv3.Client, name string, wor
 		s.Close()
 
 		if err != nil && l.endsAfterFailure || err == nil && l.endsAfterTerm {
-			return
+			return err
 		}
 	}
+	return ctx.Err()
 }
 
 func (l loop) campaign(ctx context.Context, s *concurrency.Session, name string) error {
@@ -132,8 +124,19 @@ func (l loop) startWork(ctx context.Context, client *clientv3.Client, name strin
 	}
 }
 
-func (l loop) supervise(ctx context.Context, client *clientv3.Client, name string, work job) {
+func (l loop) supervise(ctx context.Context, client *clientv3.Client, name string, work job) error {
 	for ; ctx.Err() == nil; time.Sleep(time.Second) {
 		l.run(ctx, client, name, work)
+	}
+	return ctx.Err()
+}
+
+// stopWhenReplaced is the recipe of docs/migration.md.
+func stopWhenReplaced(ctx context.Context, client *clientv3.Client, election, value string, stop context.CancelFunc) {
+	defer stop()
+	for leader, err := range concurrency.LeadersOf(ctx, client, election) {
+		if err != nil || !leader.Vacant() && leader.Value != value {
+			return
+		}
 	}
 }

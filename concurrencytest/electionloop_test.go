@@ -1,0 +1,78 @@
+package concurrencytest_test
+
+import (
+	"context"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"example.com/etcd/concurrency/concurrencytest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
+)
+
+const (
+	givesUp      = "give up when NewSession fails"
+	keepsSession = "exit or keep its old session"
+	keepsWorking = "keep working after its session has ended"
+	neverWorks   = "before any fault"
+	neverReturns = "has not returned"
+)
+
+func TestElectionLoop_Verdicts(t *testing.T) {
+	testsize.Large(t)
+	overlap := []concurrencytest.LoopOption{concurrencytest.WithOverlap()}
+	sleep := []concurrencytest.LoopOption{concurrencytest.WithMaxSleep(5 * time.Minute)}
+
+	for name, c := range map[string]struct {
+		loop    func(context.Context, *clientv3.Client, string, job) error
+		opts    []concurrencytest.LoopOption
+		verdict string // empty if the loop has to pass
+	}{
+		"RunLeader":                       {loop: runLeader},
+		"no flaw":                         {loop: loop{}.run},
+		"exits and is restarted":          {loop: loop{maxFailures: 1, endsAfterFailure: true, endsAfterTerm: true}.supervise},
+		"tries one session":               {loop: loop{maxFailures: 1}.run, verdict: givesUp},
+		"tries ten sessions":              {loop: loop{maxFailures: 10}.run, verdict: givesUp},
+		"ends after a failed campaign":    {loop: loop{endsAfterFailure: true}.run, verdict: keepsSession},
+		"ends after its term":             {loop: loop{endsAfterTerm: true}.run, verdict: keepsSession},
+		"keeps its session":               {loop: loop{keepsSession: true}.run, verdict: keepsSession},
+		"works until it is elected again": {loop: loop{keepsWorking: true}.run, verdict: keepsWorking},
+		"works until another leads":       {loop: loop{keepsWorking: true, followsLeaders: true}.run, verdict: keepsWorking},
+		"stops a second late":             {loop: stopLate, verdict: keepsWorking},
+		"may overlap, and never stops":    {loop: loop{keepsWorking: true}.run, opts: overlap, verdict: keepsWorking},
+		"may overlap, and stops":          {loop: loop{keepsWorking: true, followsLeaders: true}.run, opts: overlap},
+		"sleeps in the background":        {loop: loop{sleeps: true}.run},
+		"sleeps, and tries one session":   {loop: loop{sleeps: true, maxFailures: 1}.run, verdict: givesUp},
+		"backs off for long":              {loop: loop{backoff: 4 * time.Minute}.run, verdict: neverReturns},
+		"backs off for long, and says so": {loop: loop{backoff: 4 * time.Minute}.run, opts: sleep},
+		"locks a Mutex":                   {loop: loop{usesMutex: true}.run},
+		"locks, and keeps its session":    {loop: loop{usesMutex: true, keepsSession: true}.run, verdict: keepsSession},
+		"locks, and keeps working":        {loop: loop{usesMutex: true, keepsWorking: true}.run, verdict: keepsWorking},
+		"never works":                     {loop: neverWork, verdict: neverWorks},
+		"works through the shutdown":      {loop: workThroughShutdown, verdict: neverReturns},
+		"ignores the shutdown":            {loop: ignoreShutdown, verdict: neverReturns},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			const child = "CONCURRENCYTEST_FLAWED_LOOP"
+			if c.verdict == "" || os.Getenv(child) != "" {
+				concurrencytest.TestElectionLoop(t, 30, c.loop, c.opts...)
+				return
+			}
+
+			// A test that has to fail needs a process of its own.
+			cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+strings.ReplaceAll(t.Name(), "/", "$/^")+"$")
+			cmd.Env = append(os.Environ(), child+"=1")
+			out, err := cmd.CombinedOutput()
+			require.Error(t, err, "%s", out)
+			for _, text := range []string{givesUp, keepsSession, keepsWorking, neverWorks, neverReturns, "panic:", "DATA RACE"} {
+				require.Equal(t, text == c.verdict, strings.Contains(string(out), text), "%q in\n%s", text, out)
+			}
+		})
+	}
+}
