@@ -22,9 +22,16 @@ func (s *LeaderStatus) Leading() bool { return s.core.Leading() }
 
 // Leader returns the last known leader, which may be this process. If no leader is known, it returns
 // the zero [Leader]. The result may be out of date in an outage.
+//
+// A leader that has crashed remains the leader until its lease expires. So a process that restarts on
+// the same address may find its own address here for up to a TTL, while Leading is false and Health is
+// nil. If you forward requests to the leader, forward each at most once, as the example does.
 func (s *LeaderStatus) Leader() Leader { return Leader(s.core.Leader()) }
 
 // Health returns nil if this process is the leader or a candidate and has a healthy session; see
 // [Session.Health]. Use it for readiness checks, not liveness checks: RunLeader recovers without a
 // restart.
+//
+// During the backoff of [WithRestart], the process is not a candidate. Health then returns an error,
+// which includes the error that has caused the backoff, if any.
 func (s *LeaderStatus) Health() error { return s.core.Health() }

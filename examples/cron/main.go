@@ -4,7 +4,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -32,8 +31,9 @@ func run(ctx context.Context, env service.Env) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return service.Serve(ctx, env.Listener, showLeader, status.Health) })
 	group.Go(func() error {
+		restart := concurrency.WithRestart(func(err error) { slog.Error("cron failed", "err", err) })
 		return concurrency.RunLeader(ctx, env.Client, concurrency.Name("leaders", "cron"), env.Identity, c.lead,
-			append(env.Options, concurrency.WithStatus(&status))...)
+			append(env.Options, restart, concurrency.WithStatus(&status))...)
 	})
 	return group.Wait()
 }
@@ -45,7 +45,8 @@ type cron struct {
 }
 
 // lead runs the job whenever it is due. The time of the last run is kept in etcd, so a new leader
-// continues where the old one stopped. An interrupted run is not repeated.
+// continues where the old one stopped. A run that fails or is interrupted is not repeated, and one is
+// skipped if its commit was applied but got no response.
 //
 // A leader that is paused may run its job late, beside a later run. So a job that writes needs leader.IsLeader as its guard,
 // or leader.Rev as its token, as in the example bank.
@@ -66,16 +67,12 @@ func (c cron) lead(ctx context.Context, leader *concurrency.Election) error {
 		if err := service.Sleep(ctx, time.Until(due)); err != nil {
 			return err
 		}
-		err = c.transact(ctx, leader, func(stm concurrency.STM) {
-			if !lastRun(stm).After(due) { // a delayed commit must not turn the time back
-				stm.Put(lastRunKey, due.Format(time.RFC3339))
-			}
-		})
+		err = c.transact(ctx, leader, func(stm concurrency.STM) { stm.Put(lastRunKey, due.Format(time.RFC3339)) })
 		if err != nil {
 			return err
 		}
 		if err := c.job(ctx, leader, due); err != nil {
-			slog.ErrorContext(ctx, "job failed", "err", err)
+			return err
 		}
 	}
 }
@@ -94,23 +91,15 @@ func lastRun(stm concurrency.STM) time.Time {
 	return last
 }
 
-// transact retries a transaction for as long as etcd doesn't respond. apply must be idempotent,
-// because a transaction that fails with ErrCommitUnknown may have committed.
+// transact runs a transaction that commits only during the leader's term.
 func (c cron) transact(ctx context.Context, leader *concurrency.Election, apply func(concurrency.STM)) error {
-	for timeout := 2 * time.Second; ; timeout = min(2*timeout, time.Minute) {
-		attempt, cancel := context.WithTimeout(ctx, timeout) // a frozen member never responds
-		opts := []concurrency.STMOption{concurrency.WithGuard(leader.IsLeader()), concurrency.WithAbortContext(attempt)}
-		_, err := concurrency.NewSTM(leader.Session().Client(), func(stm concurrency.STM) error {
-			apply(stm)
-			return nil
-		}, append(opts, c.stmOptions...)...)
-		cancel()
-		if !errors.Is(err, concurrency.ErrCommitUnknown) && !errors.Is(err, context.DeadlineExceeded) {
-			return err // RunLeader campaigns again after ErrGuardFailed, and returns a permanent error
-		}
-		slog.WarnContext(ctx, "transaction failed", "err", err)
-		if err := service.Sleep(ctx, time.Second); err != nil {
-			return err
-		}
-	}
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // a frozen member never responds
+	defer cancel()
+
+	opts := []concurrency.STMOption{concurrency.WithGuard(leader.IsLeader()), concurrency.WithAbortContext(ctx)}
+	_, err := concurrency.NewSTM(leader.Session().Client(), func(stm concurrency.STM) error {
+		apply(stm)
+		return nil
+	}, append(opts, c.stmOptions...)...)
+	return err
 }

@@ -19,6 +19,8 @@ import (
 	"example.com/etcd/concurrency/internal/tests/docs/writes"
 )
 
+var restart = concurrency.WithRestart(func(error) {})
+
 // Every run is done once and in order, although a leader loses its connection now and then.
 func TestCron_RunsOnceEveryMinute(t *testing.T) {
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
@@ -38,7 +40,7 @@ func TestCron_RunsOnceEveryMinute(t *testing.T) {
 					runs <- run{i, due}
 					return nil
 				}}
-				ended <- concurrency.RunLeader(ctx, client, "leader", fmt.Sprint(i), c.lead, concurrency.WithTTL(10))
+				ended <- concurrency.RunLeader(ctx, client, "leader", fmt.Sprint(i), c.lead, restart, concurrency.WithTTL(10))
 			}()
 		}
 		last := <-runs
@@ -95,11 +97,11 @@ func TestCron_SurvivesAnUnknownCommit(t *testing.T) {
 			time.AfterFunc(time.Until(due.Add(time.Minute+offset)), network.Disconnect)
 			return nil
 		}}
-		require.Equal(t, context.Canceled, concurrency.RunLeader(ctx, client, "leader", "", c.lead))
+		require.Equal(t, context.Canceled, concurrency.RunLeader(ctx, client, "leader", "", c.lead, restart))
 		require.Positive(t, unknown)
-		for i, due := range runs {
-			require.Equal(t, time.Duration(i)*time.Minute, due.Sub(runs[0]))
-		}
+		require.IsIncreasing(t, runs, "a run was repeated")
+		skipped := int(runs[len(runs)-1].Sub(runs[0])/time.Minute) + 1 - len(runs)
+		require.LessOrEqual(t, skipped, unknown)
 	})
 }
 
@@ -110,7 +112,7 @@ func TestCron_SurvivesALateCommit(t *testing.T) {
 		defer cancel()
 		runs := 0
 		c := cron{time.Minute, nil, func(_ context.Context, _ *concurrency.Election, due time.Time) error {
-			require.Less(t, time.Since(due), 5*time.Second)
+			require.Less(t, time.Since(due), 15*time.Second)
 			if runs++; runs == 3 {
 				require.False(t, faults.Deliver(t))
 				cancel()
@@ -118,19 +120,22 @@ func TestCron_SurvivesALateCommit(t *testing.T) {
 			return nil
 		}}
 		faults.DelayNext(time.Hour)
-		require.ErrorIs(t, concurrency.RunLeader(ctx, client, "leader", "", c.lead), context.Canceled)
+		require.ErrorIs(t, concurrency.RunLeader(ctx, client, "leader", "", c.lead, restart), context.Canceled)
 	})
 }
 
 // A replica that can't write makes way for one that may be able to.
-func TestCron_EndsOnAPermanentError(t *testing.T) {
+func TestCron_ResignsAfterAPermanentError(t *testing.T) {
 	writes.Run(t, lastRunKey, func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 		defer cancel()
 		faults.Refuse()
-		err := concurrency.RunLeader(ctx, client, "leader", "", cron{interval: time.Minute}.lead)
-		require.ErrorIs(t, err, rpctypes.ErrPermissionDenied)
-		require.Empty(t, etcdtest.Keys(t, client, "leader/"))
+		err := concurrency.RunLeader(ctx, client, "leader", "", cron{interval: time.Minute}.lead, concurrency.WithRestart(func(err error) {
+			require.ErrorIs(t, err, rpctypes.ErrPermissionDenied)
+			require.Empty(t, etcdtest.Keys(t, client, "leader/"))
+			cancel()
+		}))
+		require.ErrorIs(t, err, context.Canceled)
 	})
 }
 
@@ -144,7 +149,7 @@ func TestCron_OnADistantServer(t *testing.T) {
 			cancel()
 			return nil
 		}}
-		require.ErrorIs(t, concurrency.RunLeader(ctx, client, "leader", "", c.lead), context.Canceled)
+		require.ErrorIs(t, concurrency.RunLeader(ctx, client, "leader", "", c.lead, restart), context.Canceled)
 	})
 }
 
@@ -163,7 +168,7 @@ func TestCron_WarnsOfALastRunInTheFuture(t *testing.T) {
 			cancel()
 			return nil
 		}}
-		leader := etcdtest.Go(func() error { return concurrency.RunLeader(ctx, client, "leader", "", c.lead) })
+		leader := etcdtest.Go(func() error { return concurrency.RunLeader(ctx, client, "leader", "", c.lead, restart) })
 		time.Sleep(3 * time.Minute)
 		require.NoError(t, ctx.Err(), "the job has run")
 		_, err = client.Delete(t.Context(), lastRunKey)

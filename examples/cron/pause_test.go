@@ -31,7 +31,7 @@ func reporting(starts chan<- start) cron {
 // campaign runs a replica until the test ends.
 func campaign(t *testing.T, client *clientv3.Client, lead func(context.Context, *concurrency.Election) error) {
 	replica := etcdtest.Go(func() error {
-		return concurrency.RunLeader(t.Context(), client, "leader", "", lead, concurrency.WithTTL(10))
+		return concurrency.RunLeader(t.Context(), client, "leader", "", lead, restart, concurrency.WithTTL(10))
 	})
 	t.Cleanup(func() { require.ErrorIs(t, replica.Wait(t), context.Canceled) })
 }

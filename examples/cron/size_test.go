@@ -43,7 +43,9 @@ func TestCron_AThousandRuns(t *testing.T) {
 		var replicas sync.WaitGroup
 		for range 3 {
 			client, _ := etcd.Client()
-			replicas.Go(func() { assert.ErrorIs(t, concurrency.RunLeader(ctx, client, "leader", "", c.lead), context.Canceled) })
+			replicas.Go(func() {
+				assert.ErrorIs(t, concurrency.RunLeader(ctx, client, "leader", "", c.lead, restart), context.Canceled)
+			})
 		}
 		replicas.Wait()
 

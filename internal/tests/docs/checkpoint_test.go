@@ -2,164 +2,45 @@ package docs
 
 import (
 	"context"
-	"errors"
+	"strconv"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
-	"example.com/etcd/concurrency/concurrencytest"
-	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/tests/docs/writes"
 )
 
 func checkpoint(ctx context.Context, e *concurrency.Election, value string) error {
 	const key = "checkpoints/cleaner" // must not be below the election's name, where it would count as a candidate
-	for timeout := 2 * time.Second; ctx.Err() == nil; timeout = min(2*timeout, time.Minute) {
-		attempt, cancel := context.WithTimeout(ctx, timeout)
-		_, err := concurrency.NewSTM(e.Session().Client(), func(stm concurrency.STM) error {
-			stm.Get(key) // so that an attempt that arrives late conflicts
-			stm.Put(key, value)
-			return nil
-		}, concurrency.WithGuard(e.IsLeader()), concurrency.WithAbortContext(attempt))
-		cancel()
-		if !errors.Is(err, concurrency.ErrCommitUnknown) && !errors.Is(err, context.DeadlineExceeded) {
-			return err // nil, ErrGuardFailed, or an error that no retry would fix
-		}
-		time.Sleep(200 * time.Millisecond)
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	resp, err := e.Session().Client().Txn(ctx).If(e.IsLeader()).Then(clientv3.OpPut(key, value)).Commit()
+	if err == nil && !resp.Succeeded {
+		return concurrency.ErrGuardFailed
 	}
-	return ctx.Err()
+	return err
 }
 
-func TestCheckpoint_KeepsALeaderThroughStalls(t *testing.T) {
-	for stall, wantTerms := range map[time.Duration]int{4 * time.Second: 1, time.Minute: 2} {
-		concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
-			client, network := etcd.Client()
-			terms := 0
-			require.NoError(t, concurrency.RunLeader(t.Context(), client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {
-				if terms++; terms == 1 {
-					network.Stall(stall)
-				}
-				return checkpoint(ctx, e, "value")
-			}, concurrency.WithTTL(10), concurrency.WithSafetyMargin(2*time.Second)))
-			require.Equal(t, wantTerms, terms)
-			require.Len(t, etcdtest.Keys(t, client, "checkpoint"), 1)
-		})
-	}
-}
-
-func TestCheckpoint_LateAttemptLeavesALaterCheckpoint(t *testing.T) {
+func TestCheckpoint_LateWriteIsRejectedInTheNextTerm(t *testing.T) {
 	writes.Run(t, "checkpoint", func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
-		require.NoError(t, concurrency.RunLeader(t.Context(), client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {
-			faults.DelayNext(time.Hour)
-			require.NoError(t, checkpoint(ctx, e, "1"))
-			require.NoError(t, checkpoint(ctx, e, "2"))
-			faults.Deliver(t)
+		ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+		defer stop()
+		faults.DelayNext(time.Hour)
+
+		terms := 0
+		err := concurrency.RunLeader(ctx, client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {
+			terms++
+			if err := checkpoint(ctx, e, strconv.Itoa(terms)); err != nil {
+				return err
+			}
+			require.False(t, faults.Deliver(t))
+			stop()
 			return nil
-		}))
+		}, concurrency.WithRestart(func(err error) { t.Log(err) }))
+		require.ErrorIs(t, err, context.Canceled)
 		requireValue(t, client, "checkpoint", "2")
 	})
-}
-
-func TestCheckpoint_ReturnsAPermanentError(t *testing.T) {
-	writes.Run(t, "checkpoint", func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		faults.Refuse()
-		err := concurrency.RunLeader(ctx, client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {
-			return checkpoint(ctx, e, "1")
-		})
-		require.ErrorIs(t, err, rpctypes.ErrPermissionDenied)
-	})
-}
-
-func TestCheckpoint_ShutdownDuringAWrite(t *testing.T) {
-	writes.Run(t, "checkpoint", func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
-		ctx, shutDown := context.WithCancel(t.Context())
-		defer shutDown()
-		faults.DelayNext(time.Hour)
-		err := concurrency.RunLeader(ctx, client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {
-			time.AfterFunc(time.Second, shutDown)
-			return checkpoint(ctx, e, "1")
-		})
-		require.ErrorIs(t, err, context.Canceled)
-		require.Empty(t, etcdtest.Keys(t, client, "leader/"))
-		require.False(t, faults.Deliver(t))
-	})
-}
-
-func TestCheckpoint_OnADistantServer(t *testing.T) {
-	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
-		client, network := etcd.Client()
-		network.SetLatency(1100 * time.Millisecond)
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		require.NoError(t, concurrency.RunLeader(ctx, client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {
-			return checkpoint(ctx, e, "1")
-		}))
-	})
-}
-
-// If the job deleted its checkpoint instead, the late attempt would find what it has read, and bring it back.
-func TestCheckpoint_LateAttemptLeavesAnEmptyValue(t *testing.T) {
-	writes.Run(t, "checkpoint", func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
-		require.NoError(t, concurrency.RunLeader(t.Context(), client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {
-			faults.DelayNext(time.Hour)
-			require.NoError(t, checkpoint(ctx, e, "1"))
-			require.NoError(t, checkpoint(ctx, e, ""))
-			require.False(t, faults.Deliver(t))
-			return nil
-		}))
-	})
-}
-
-func TestCheckpoint_AfterTheSignal(t *testing.T) {
-	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
-		client, _ := etcd.Client()
-		ctx, signal := context.WithCancel(t.Context())
-		defer signal()
-		err := concurrency.RunLeader(ctx, client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {
-			signal()
-			time.Sleep(time.Second)
-			require.ErrorIs(t, checkpoint(ctx, e, "never"), context.Canceled)
-			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
-			defer cancel()
-			require.NoError(t, checkpoint(last, e, "last"))
-			return nil
-		})
-		require.ErrorIs(t, err, context.Canceled)
-		requireValue(t, client, "checkpoint", "last")
-	})
-}
-
-// The context of the work also ends with a loss, after which a last checkpoint fails.
-func TestCheckpoint_LastOneAfterALoss(t *testing.T) {
-	for _, returnsItsError := range []bool{true, false} {
-		concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
-			client, network := etcd.Client()
-			terms := 0
-			err := concurrency.RunLeader(t.Context(), client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {
-				if terms++; terms > 1 {
-					return nil
-				}
-				network.Stall(outage)
-				<-ctx.Done()
-				last, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
-				defer cancel()
-				if err := checkpoint(last, e, "last"); returnsItsError {
-					return err
-				}
-				return ctx.Err()
-			}, concurrency.WithTTL(30))
-			if returnsItsError {
-				require.ErrorIs(t, err, context.DeadlineExceeded)
-			} else {
-				require.NoError(t, err)
-				require.Equal(t, 2, terms)
-			}
-		})
-	}
 }

@@ -35,7 +35,7 @@ var worstMoments = []struct{ example, before string }{
 	{"ExampleSemaphore", `fmt.Println("downloading`},
 	{"ExampleMultiMutex", `fmt.Println("one transfer`},
 	{"ExampleRunLeader", `stm.Put(`},
-	{"ExampleLeaderStatus", `return nil`},
+	{"ExampleLeaderStatus", `resp, err := client.Txn(`},
 	{"ExampleElection_Campaign", `if err := election.Proclaim(`},
 	{"ExampleElection_Campaign", `if err := election.Resign(`},
 	{"ExampleBarrier", `var workers `},
@@ -43,7 +43,7 @@ var worstMoments = []struct{ example, before string }{
 	{"Example_failover", `ctx, cancel := context.WithTimeout(ctx,`},
 	{"Example_readme", `if err := mutex.Unlock(`},
 	{"Example_readme", `fmt.Println("shipping`},
-	{"Example_elections", `return nil`},
+	{"Example_elections", `stop() //`},
 }
 
 // TestExamples_PausedHolder stops the process of an example until a second one has come to the same point. The first
@@ -98,6 +98,7 @@ func withPauses(t *testing.T) variant {
 	for _, example := range []string{"ExampleLocks_Do", "ExampleMutex_Do", "ExampleRWMutex", "Example_failover"} {
 		examples.replace(t, example, `Txn(ctx)`, `Txn(context.WithoutCancel(ctx))`)
 	}
+	examples.replace(t, "ExampleLeaderStatus", `Txn(r.Context())`, `Txn(context.WithoutCancel(r.Context()))`)
 	examples.replace(t, "ExampleRunLeader", `WithAbortContext(ctx)`, `WithAbortContext(context.WithoutCancel(ctx))`)
 
 	// Discard the worker. That of the former holder would wait at the successor's barrier, and keep its process from ending.
@@ -105,7 +106,7 @@ func withPauses(t *testing.T) variant {
 	examples.expect(t, "ExampleBarrier", "preparing\n")
 
 	// The first leader has the token 2, and its key is deleted at revision 3.
-	examples.expect(t, "Example_elections", "leading with token 4\nstopped: <nil>\n")
+	examples.expect(t, "Example_elections", "leading with token 4\nstopped: context canceled\n")
 	return examples
 }
 

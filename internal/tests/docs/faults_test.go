@@ -35,7 +35,7 @@ func TestExamples_FaultyWrites(t *testing.T) {
 		{"ExampleLocks_Do", "payments/", true},
 		{"ExampleMutex_Do", "report", true},
 		{"ExampleRWMutex", "config", true},
-		{"ExampleRunLeader", "cleaner/", true},
+		{"ExampleLeaderStatus", "settings/", true},
 		{"ExampleNewSTM", "accounts/bob", false},
 		{"ExampleNewSTM_json", "users/", false},
 		{"ExampleSTM_queue", "queue/", false},
@@ -81,6 +81,22 @@ func TestExamples_FaultyWrites(t *testing.T) {
 		require.Error(t, p.terminate(t))
 		require.Contains(t, p.output.String(), concurrency.ErrNotAcquired.Error()) // the client logs the cause itself
 	})
+	t.Run("ExampleRunLeader/refused", func(t *testing.T) {
+		faults := writes.Below("cleaner/")
+		faults.Refuse()
+		_, p := start(t, "ExampleRunLeader", faults)
+		etcdtest.Eventually(t, func() bool { return faults.Count() > 1 }, "the next term")
+		require.Error(t, p.terminate(t))
+		require.Contains(t, p.output.String(), "cleaner: etcdserver: permission denied")
+	})
+	t.Run("ExampleRunLeader/late", func(t *testing.T) {
+		faults := writes.Below("cleaner/")
+		faults.DelayNext(0)
+		_, p := start(t, "ExampleRunLeader", faults)
+		p.requireSuccess(t)
+		require.Regexp(t, "cleaner: .*request timed out", p.output.String())
+		require.False(t, faults.Deliver(t), "the write of a former term was applied")
+	})
 	t.Run("ExampleRunLeader/SIGTERM", func(t *testing.T) {
 		faults := writes.Below("cleaner/")
 		faults.DelayNext(time.Hour)
@@ -96,7 +112,7 @@ func TestElectionProgram_ResignsOnSIGTERM(t *testing.T) {
 	page, err := os.ReadFile(filepath.Join(root, "docs", "elections.md"))
 	require.NoError(t, err)
 	server := etcdtest.New(t)
-	text := strings.NewReplacer(address, server.Endpoint(0), "return nil", "<-ctx.Done(); return nil").
+	text := strings.NewReplacer(address, server.Endpoint(0), "stop() //", "//").
 		Replace(string(goBlock.FindSubmatch(page)[1]))
 	dir := newModule(t, "main.go", text)
 	run(t, dir, "go", "build", "-mod=mod", "-ldflags=-s -w", "-o", "try.exe", ".")
@@ -104,6 +120,19 @@ func TestElectionProgram_ResignsOnSIGTERM(t *testing.T) {
 	etcdtest.WaitKeys(t, server.Client(t), "leaders/", 1)
 	require.NoError(t, p.terminate(t))
 	requireNoLeases(t, server)
+}
+
+// The key of a crashed leader names the address of the replica that has replaced it.
+func TestExampleLeaderStatus_ForwardsOnce(t *testing.T) {
+	const example = "ExampleLeaderStatus"
+	examples := newVariant(t)
+	examples.replace(t, example, `err = concurrency.RunLeader(`, `client.Put(ctx, "leaders/settings/1", address); err = concurrency.RunLeader(`)
+	examples.replace(t, example, `defer stop()
+		for`, `defer stop(); for status.Leader().Vacant() { <-time.After(time.Millisecond) }; for`)
+	examples.replace(t, example, `r.Header.Set(`, `fmt.Println("forwarding"); r.Header.Set(`)
+	examples.replace(t, example, `resp.StatusCode != http.StatusServiceUnavailable`, `true`)
+	examples.expect(t, example, "forwarding\n503 Service Unavailable\n")
+	examples.build(t)(t, example, etcdtest.New(t).Endpoint(0)).requireSuccess(t)
 }
 
 func TestServices_RevokeTheirLeasesOnSIGTERM(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 // TestRecipes_PausedHolder pauses each recipe as it sends its write, until its lease has expired. The write arrives when a
 // successor holds the name, but has not written yet, so that no conflict can stop it.
 func TestRecipes_PausedHolder(t *testing.T) {
-	save := func(ctx context.Context, e *concurrency.Election) error { return checkpoint(ctx, e, "late") }
+	save := func(ctx context.Context, e *concurrency.Election) error { return retryCheckpoint(ctx, e, "late") }
 
 	for _, r := range []struct {
 		name, holds, writes string
@@ -26,7 +26,9 @@ func TestRecipes_PausedHolder(t *testing.T) {
 		want                error // those that campaign again end only with their context
 	}{
 		{"checkpoint", "leader", "checkpoints/", func(ctx context.Context, client *clientv3.Client) error {
-			return concurrency.RunLeader(ctx, client, "leader", "", save)
+			return concurrency.RunLeader(ctx, client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {
+				return checkpoint(ctx, e, "late")
+			}, concurrency.WithRestart(func(error) {}))
 		}, context.Canceled},
 
 		{"elect", "leaders/cleaner", "checkpoints/", func(ctx context.Context, client *clientv3.Client) error {
@@ -34,11 +36,8 @@ func TestRecipes_PausedHolder(t *testing.T) {
 			return ctx.Err()
 		}, context.Canceled},
 
-		{"lead", "leader", "checkpoints/", func(ctx context.Context, client *clientv3.Client) error {
-			return concurrency.RunLeader(ctx, client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {
-				job = func(ctx context.Context) error { return save(ctx, e) }
-				return lead(ctx, e, nil)
-			})
+		{"retryCheckpoint", "leader", "checkpoints/", func(ctx context.Context, client *clientv3.Client) error {
+			return concurrency.RunLeader(ctx, client, "leader", "", save)
 		}, context.Canceled},
 
 		{"resignAtEnd", "leader", "checkpoints/", func(ctx context.Context, client *clientv3.Client) error {

@@ -12,11 +12,13 @@ import (
 func TestRecipes_AreOnThePages(t *testing.T) {
 	for _, r := range []struct{ function, file, page string }{
 		{"elect", "loop_test.go", "migration.md"},
+		{"TestLoop", "loop_test.go", "migration.md"},
+		{"stopWhenReplaced", root + "/concurrencytest/loops_test.go", "migration.md"},
 		{"resignAtEnd", "shutdown_test.go", "sessions.md"},
 		{"checkpoint", "checkpoint_test.go", "elections.md"},
 		{"doWithPermit", "permit_test.go", "locks.md"},
 		{"secureClient", "client_test.go", "operations.md"},
-		{"lead", "elections_test.go", "elections.md"},
+		{"retryCheckpoint", "checkpoint_retry_test.go", "elections.md"},
 	} {
 		source, err := os.ReadFile(r.file)
 		require.NoError(t, err)
@@ -38,4 +40,10 @@ func TestTransactions_HasTheTransferOfTheExample(t *testing.T) {
 	code := regexp.MustCompile(`(?ms)^\ttransfer := func\(.*?^\t}$`).FindString(example)
 	require.Contains(t, code, "NewSTM")
 	requireOnPage(t, "transactions.md", outdent(code))
+}
+
+func TestElections_HasTheHandlerOfTheExample(t *testing.T) {
+	_, example, _ := strings.Cut(readFile(t, "example_test.go"), "func ExampleLeaderStatus()")
+	code := regexp.MustCompile(`(?ms)^\tvar status .*?^\thandler := func\(.*?^\t}$`).FindString(example)
+	requireOnPage(t, "elections.md", outdent(code))
 }
