@@ -80,10 +80,11 @@ func Run(ctx context.Context, config Config) (err error) {
 type candidacy struct {
 	Config
 
-	shared   *perclient.State
-	sessions sessions
-	backoff  backoff
-	hadRoom  bool // the store was not full from the start
+	shared     *perclient.State
+	sessions   sessions
+	backoff    backoff
+	lastTicket lock.Ticket // of the latest term
+	hadRoom    bool        // the store was not full from the start
 }
 
 // A roundOutcome says how a round has ended, and so what follows it.
@@ -150,7 +151,7 @@ func (c *candidacy) prepareRestart(ctx context.Context, t *term, err error) {
 
 	var token int64
 	if t.endedByWork() { // a loss or the end of the session has had its own event
-		token = t.token
+		token = c.lastTicket.Rev
 	}
 	c.Status.ended(err)
 	c.NewTracer().LeftTerm(ctx, c.Name, token, err)
@@ -195,9 +196,16 @@ func (c *candidacy) round(ctx context.Context, t *term) (roundOutcome, error) {
 
 	e, work := c.NewElection(l)
 	err = e.Serve(ctx, c.Value, func(ctx context.Context) error {
+		// A given lease that etcd has refused to revoke may still have the ticket of the former term. WithRestart promises
+		// that its late writes are rejected, so this round only resigns.
+		if c.Report != nil && e.Ticket() == c.lastTicket {
+			return lock.ErrElectionNotLeader
+		}
+
 		c.serve(ctx, e, work, t)
 		return nil // so that err is only about the leadership
 	})
+	t.lost = errors.Is(err, lease.ErrSessionExpired)
 	c.Status.ended(err)
 
 	// A full store grants no lease, but it lets a session take one over. Then only the campaign can tell.
@@ -206,6 +214,8 @@ func (c *candidacy) round(ctx context.Context, t *term) (roundOutcome, error) {
 	}
 
 	switch {
+	case c.Report != nil && t.resigned() && t.failure() != nil:
+		return workFinished, t.result // it needs a backoff, even if it is joined with the cancellation
 	case t.began && t.wasCutShort(err):
 		return leadershipLost, t.result
 	case t.began:
@@ -220,7 +230,7 @@ func (c *candidacy) round(ctx context.Context, t *term) (roundOutcome, error) {
 // serve calls the work of an elected candidate, and records in t how that has ended.
 func (c *candidacy) serve(ctx context.Context, e *lock.Election, work Work, t *term) {
 	ticket := lock.Ticket{Key: e.Ticket().Key, Rev: e.LastRev()}
-	t.began, t.token = true, ticket.Rev
+	t.began, c.lastTicket = true, ticket
 	c.Status.elected(ctx, observe.Leader{Key: ticket.Key, Rev: ticket.Rev, Value: c.Value, Revision: e.Header().GetRevision()})
 
 	start := time.Now()

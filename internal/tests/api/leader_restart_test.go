@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"runtime"
 	"testing"
 	"time"
 
@@ -100,6 +101,34 @@ func TestWithRestart_ResultsOfTheWork(t *testing.T) {
 	}
 }
 
+func TestWithRestart_BacksOffIfTheWorkResignsAndFails(t *testing.T) {
+	t.Parallel()
+	virtualElectionTest(t, func(t *testing.T, b *electionFixture) {
+		r := playTerms(t, b.client, 1, func(ctx context.Context, e *concurrency.Election) error {
+			return errors.Join(errWork, e.Resign(ctx), ctx.Err())
+		})
+		require.Len(t, r.reported, 1)
+		require.Greater(t, r.pauses[0], 100*time.Millisecond)
+	})
+}
+
+func TestWithRestart_TracesALostTermOnce(t *testing.T) {
+	t.Parallel()
+	virtualElectionTest(t, func(t *testing.T, b *electionFixture) {
+		var tokens []int64
+		note := func(e concurrency.LineEvent) {
+			if e.Token != 0 {
+				tokens = append(tokens, e.Token)
+			}
+		}
+		playTerms(t, b.client, 1, func(_ context.Context, e *concurrency.Election) error {
+			b.delete(t, e.Key())
+			return errWork // before the watch has reported the loss
+		}, concurrency.WithTrace(&concurrency.Trace{Lost: note, Finished: note}))
+		require.Len(t, tokens, 1)
+	})
+}
+
 func TestWithRestart_BackoffGrowsUntilALongTerm(t *testing.T) {
 	t.Parallel()
 	virtualElectionTest(t, func(t *testing.T, b *electionFixture) {
@@ -171,7 +200,12 @@ func TestWithRestart_NewTermOnAGivenLeaseThatMayNotBeRevoked(t *testing.T) {
 	virtualElectionTest(t, func(t *testing.T, b *electionFixture) {
 		playTerms(t, b.client, 1, func(context.Context, *concurrency.Election) error {
 			b.faults.Refuse(fault.Revoke, 1000, codes.PermissionDenied, "etcdserver: permission denied")
-			b.faults.Refuse(fault.Txn, 4, codes.PermissionDenied, "etcdserver: permission denied")
+			b.faults.Refuse(fault.Txn, 1000, codes.PermissionDenied, "etcdserver: permission denied")
+			time.AfterFunc(10*time.Second, func() {
+				runtime.GC() // the client forgets what its closed sessions have released
+				b.faults.Clear()
+				b.faults.Refuse(fault.Revoke, 1000, codes.PermissionDenied, "etcdserver: permission denied")
+			})
 			return errWork
 		}, concurrency.WithLease(granted(t, b.client, 60)))
 	})
