@@ -28,9 +28,9 @@ func WithOverlap() LoopOption {
 
 // TestElectionLoop tests an election loop: code that opens a session, campaigns or locks a Mutex, runs
 // the leader's work, and starts over. It runs two replicas of the loop through network partitions and
-// an etcd outage, several times each. It fails t if both replicas work at once, if one never leads
-// again, or if one does not stop. It ends at the first failure, so run it again after each fix.
-// Later versions may add faults, and reword the failures.
+// an etcd outage, several times each. It fails t if a fault makes both replicas work at once, if one
+// never leads again, or if one does not stop. It ends at the first failure, so run it again after each
+// fix. Later versions may add faults, and reword the failures.
 //
 //	func TestLoop(t *testing.T) {
 //		concurrencytest.TestElectionLoop(t, 30, runLoop)

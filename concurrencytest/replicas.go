@@ -33,7 +33,8 @@ type term struct {
 	ctx context.Context
 }
 
-// over asks the contexts, because the goroutine of the work may be scheduled after that of its successor.
+// over asks the contexts, because the goroutine of the work may be scheduled after that of its successor. A replica
+// that is stopped no longer counts, because a job that polls a flag would always overlap with its successor.
 func (t term) over() bool { return t.ctx.Err() != nil || t.process.Err() != nil }
 
 func (all *replicas) start(t *testing.T, loop electionLoop, client *clientv3.Client, name string) {
