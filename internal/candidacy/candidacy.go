@@ -150,7 +150,7 @@ func (c *candidacy) prepareRestart(ctx context.Context, t *term, err error) {
 	}
 
 	var token int64
-	if t.endedByWork() { // a loss or the end of the session has had its own event
+	if t.began && t.endedByWork() { // a loss or the end of the session has had its own event
 		token = c.lastTicket.Rev
 	}
 	c.Status.ended(err)

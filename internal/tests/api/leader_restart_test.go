@@ -122,6 +122,7 @@ func TestWithRestart_TracesALostTermOnce(t *testing.T) {
 			}
 		}
 		playTerms(t, b.client, 1, func(_ context.Context, e *concurrency.Election) error {
+			b.faults.Refuse(fault.Grant, 1, codes.PermissionDenied, "etcdserver: permission denied") // a round without a term
 			b.delete(t, e.Key())
 			return errWork // before the watch has reported the loss
 		}, concurrency.WithTrace(&concurrency.Trace{Lost: note, Finished: note}))
