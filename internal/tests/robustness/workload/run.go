@@ -67,6 +67,7 @@ type Run struct {
 	stacks  string // of all goroutines, if something has not ended in time
 
 	led     atomic.Int64   // functions that RunLeader has run
+	backoff atomic.Int64   // when the latest one of WithRestart may have begun, or 0
 	met     atomic.Int64   // participants that have left a double barrier
 	streams atomic.Int64   // calls of Observe and Leaders
 	steps   atomic.Int64   // calls that the functions of transactions have made

@@ -106,6 +106,7 @@ func (c *candidacy) run(ctx context.Context) error {
 
 // report is the function for WithRestart.
 func (c *candidacy) report(err error) {
+	c.backoff.Store(int64(c.Now()))
 	if err != errWork {
 		leaseWasGone := c.given != 0 && errors.Is(err, rpctypes.ErrLeaseNotFound)
 		c.expect("run", injected(err) || leaseWasGone, "WithRestart reports %v", err)
@@ -191,6 +192,9 @@ func (c *candidacy) serve(running, ctx context.Context, e *concurrency.Election)
 		t.result = pick(c.rnd, []error{nil, ctx.Err(), fmt.Errorf("stopped: %w", context.Cause(ctx))})
 	}
 	c.last = t
+	if c.restarts {
+		c.backoff.Store(int64(t.returned))
+	}
 	return t.result
 }
 
