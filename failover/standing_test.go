@@ -115,6 +115,7 @@ func TestStandingStream_OfACopyEndsWithItsOwnLeaseAPI(t *testing.T) {
 		require.NoError(t, tenant.Lease.Close())
 		time.Sleep(time.Minute)
 		runtime.GC()
+		runtime.GC() // a sync.Pool keeps what it refers to for one more cycle
 		require.Nil(t, state.Value())
 		require.NoError(t, session.Ctx().Err())
 		require.Equal(t, 2, c.count("LeaseKeepAlive"))
