@@ -64,14 +64,15 @@ func (e *Elector) IsLeader(context.Context) error {
 
 // Run campaigns until ctx is done. A leader then stops the jobs of its scheduler, and waits for them
 // before it resigns, but no longer than gocron.WithStopTimeout. A loss of the leadership stops no running job.
-// Shut the scheduler down only after Run has returned, or jobs can overlap. Run logs an error if jobs have outlasted that timeout.
+// Shut the scheduler down only after Run has returned, or jobs can overlap.
 func (e *Elector) Run(ctx context.Context, client *clientv3.Client, identity string, scheduler gocron.Scheduler) error {
-	restart := concurrency.WithRestart(func(err error) { slog.Error("the elector failed", "err", err) })
 	return concurrency.RunLeader(ctx, client, concurrency.Name("leaders", "gocron"), identity, func(leading context.Context) error {
 		<-leading.Done()
 		if ctx.Err() != nil {
-			return scheduler.StopJobs()
+			if err := scheduler.StopJobs(); err != nil {
+				return err
+			}
 		}
 		return leading.Err()
-	}, restart, concurrency.WithTTL(10), concurrency.WithSafetyMargin(2*time.Second), concurrency.WithStatus(&e.status))
+	}, concurrency.WithTTL(10), concurrency.WithSafetyMargin(2*time.Second), concurrency.WithStatus(&e.status))
 }
