@@ -43,6 +43,8 @@ func (l *Lease) Check() error {
 
 // Verify is called when a key of the session was found deleted. It asks whether the lease is gone too,
 // and ends the session if so. Either way it returns [ErrSessionExpired], unless ctx is done first.
+//
+// Its callers share no request, so a Do whose watch and release both find the key gone may send two.
 func (l *Lease) Verify(ctx context.Context) error {
 	if l.Err() != nil {
 		return ErrSessionExpired
