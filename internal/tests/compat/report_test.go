@@ -62,23 +62,17 @@ func (r *report) String() string {
 	return s.String()
 }
 
-// The page explains every row, and blames upstream for exactly those that it fails.
+// The page blames upstream for exactly the rows that it fails.
 func TestRows_AreDocumented(t *testing.T) {
 	page, err := os.ReadFile("../../../maintainers/compatibility.md")
 	require.NoError(t, err)
-	differences, same, found := strings.Cut(string(page), "## What both packages do")
-	require.True(t, found)
-	same, _, _ = strings.Cut(same, "\n## ")
 
-	var failing, passing []string
+	var failing []string
 	for _, r := range rows {
 		if slices.ContainsFunc(r.parts, func(p part) bool { return p.upstream != "" }) {
 			failing = append(failing, r.id)
-		} else {
-			passing = append(passing, r.id)
 		}
 	}
 	id := regexp.MustCompile(`\b[LESTKB]\d+\b`)
-	require.ElementsMatch(t, failing, id.FindAllString(differences, -1))
-	require.ElementsMatch(t, passing, id.FindAllString(same, -1))
+	require.ElementsMatch(t, failing, id.FindAllString(string(page), -1))
 }

@@ -18,7 +18,7 @@ import (
 
 var wrappedPass = flag.Bool("wrapped", false, "wrap the KV, Lease and Watcher of every client, and run the rows only with this package")
 
-// row is one promise of the contract. maintainers/compatibility.md explains each by its id.
+// row is one promise of the contract. maintainers/compatibility.md refers to it by its id.
 type row struct {
 	id      string
 	promise string
