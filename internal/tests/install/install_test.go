@@ -1,7 +1,10 @@
 //go:build check
 
 // Package install follows docs/install.md and docs/migration.md. `make installation` runs it, except for the
-// rehearsal of a release, which is `make rehearsal`.
+// rehearsal of a release, which is `make rehearsal`. It reads the edited page, but installs the last commit.
+//
+// A command of docs/install.md is run if it is in an indented block without blank lines, after a single line such as
+// "In your module:", "In any folder:" or "Then, in the checkout:". A new section needs a case in TestInstall.
 package install
 
 import (
