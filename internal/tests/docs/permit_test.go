@@ -24,7 +24,7 @@ func doWithPermit(ctx context.Context, locks *concurrency.Locks, order string,
 		return inner
 	}, wait)
 	if errors.Is(inner, concurrency.ErrNotAcquired) {
-		return inner // the outer Do got its lock, so err would not say that work has not run
+		return inner // unlike err, the inner error says that the work didn't run
 	}
 	return err
 }
