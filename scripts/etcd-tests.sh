@@ -4,7 +4,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 swap=.build/swap tests=go.etcd.io/etcd/tests/v3/integration
-# This test ends differently, because this package returns the reason for a lost session.
+# This test relies on upstream letting a candidate win after its lease has expired.
 different='^TestElectionWithAuthEnabled$'
 run() { scripts/must-test.sh go test -modfile=$swap/go.mod -mod=mod -count=1 -timeout=20m "$@"; }
 
