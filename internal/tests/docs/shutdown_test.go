@@ -16,7 +16,7 @@ func resignAtEnd(ctx context.Context, e *concurrency.Election) {
 	if ctx.Err() != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 		defer cancel()
-		_ = e.Resign(ctx) // if this fails too, the key stays until the lease ends
+		_ = e.Resign(ctx) // if this fails too, the key can stay until the lease ends
 	}
 }
 
