@@ -2,18 +2,21 @@ package api_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 const learnerText = "etcdserver: rpc not supported for learner"
@@ -82,6 +85,40 @@ func TestRefusedWrite_ThatLastsIsAKnownFailure(t *testing.T) {
 		require.ErrorContains(t, err, text)
 		require.NotErrorIs(t, err, concurrency.ErrCommitUnknown)
 	})
+}
+
+// Programs retry after a timeout, and take other errors for permanent.
+func TestRefusedWrite_IsATimeoutIfALaterOneMaySucceed(t *testing.T) {
+	t.Parallel()
+	for name, tc := range map[string]struct {
+		refusal   string
+		endpoints int
+		isTimeout bool
+	}{
+		"HandOver":           {"HandOver", 1, true},
+		"LearnerAmongOthers": {"Learner3.5", 2, true},
+		"OnlyALearner":       {"Learner3.6", 1, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				t, refusal := b.T(), refusalsForNow[tc.refusal]
+				config := connectionTo(b, func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) {
+					return nil, refusal.Err()
+				})
+				config.Endpoints = []string{"first:2379", "second:2379"}[:tc.endpoints]
+				c, err := clientv3.New(config)
+				require.NoError(t, err)
+				defer c.Close()
+
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				err = commit(ctx, c)
+				require.Equal(t, tc.isTimeout, errors.Is(err, context.DeadlineExceeded), err)
+				require.ErrorContains(t, err, refusal.Message())
+				require.NotErrorIs(t, err, concurrency.ErrCommitUnknown)
+			})
+		})
+	}
 }
 
 func TestRefusedWrite_StaysUnknownBehindAWrapper(t *testing.T) {
