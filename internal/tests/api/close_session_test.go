@@ -225,3 +225,13 @@ func TestSession_CloseWaitsForWhatRunsInTheBackground(t *testing.T) {
 	require.NoError(t, closing.Wait(t))
 	require.Zero(t, running, "the lease was revoked under the clean-up")
 }
+
+func TestClose_OfAFailedNewSession(t *testing.T) {
+	t.Parallel()
+	s, err := concurrency.NewSession(client(t), concurrency.WithContext(cancelled()))
+	require.Error(t, err)
+
+	require.NoError(t, s.Close())
+	require.NoError(t, s.CloseContext(t.Context()))
+	require.NotPanics(t, s.Orphan)
+}
