@@ -23,6 +23,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/failover"
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
@@ -90,4 +91,10 @@ func TestMutexesShareRequests(t *testing.T) {
 		slices.Sort(revs)
 		return len(slices.Compact(revs)) < len(revs)
 	}, "two locks have the same revision")
+}
+
+// A program may keep the options in a variable, and append an option of its own for each client.
+func TestDialOptions_HaveNoSpareCapacity(t *testing.T) {
+	options := failover.DialOptions()
+	require.Equal(t, len(options), cap(options))
 }

@@ -11,6 +11,8 @@
 package member
 
 import (
+	"slices"
+
 	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency/internal/rawclient"
@@ -24,8 +26,9 @@ func DialOptions() []grpc.DialOption {
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"`+balancerName+`": {}}]}`),
 		grpc.WithChainStreamInterceptor(interceptStream),
 	)
-	return append(options, rawclient.OwnOption{
+	options = append(options, rawclient.OwnOption{
 		DialOption:   grpc.WithChainUnaryInterceptor(shared.intercept, interceptRefusedLogin, interceptRequest),
 		SharesLogins: true,
 	})
+	return slices.Clip(options) // a program may append to it once for each client
 }

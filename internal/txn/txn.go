@@ -181,7 +181,7 @@ func (a *Attempt) conflictKeys() (keys []string) {
 		}
 	}
 	slices.Sort(keys)
-	return slices.Compact(keys)
+	return slices.Clip(slices.Compact(keys))
 }
 
 // abbreviate lists the first names and counts the others. It quotes those that are not plain text.
