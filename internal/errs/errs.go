@@ -1,4 +1,4 @@
-// Package errs joins errors in the way that callers of the library expect.
+// Package errs joins and rewords errors in the way that callers of the library expect.
 package errs
 
 import (

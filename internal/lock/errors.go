@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"example.com/etcd/concurrency/internal/errs"
 	"example.com/etcd/concurrency/internal/lease"
 )
 
@@ -16,3 +17,12 @@ var (
 	ErrHeld              = errors.New("concurrency: already held by this handle")
 	ErrElectionNotLeader = errors.New("election: not leader")
 )
+
+// DescribeLoss returns the cause of a loss with a text that is true. That of [ErrKeyDeleted] begins with "session is
+// expired", as upstream's does, although the session may live.
+func DescribeLoss(cause error) error {
+	if cause == ErrKeyDeleted {
+		return errs.Reword(cause, "its key was deleted")
+	}
+	return cause
+}

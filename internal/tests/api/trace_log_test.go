@@ -73,7 +73,7 @@ func TestLogTrace(t *testing.T) {
 		},
 		{
 			func() { trace.Lost(with(func(e *concurrency.LineEvent) { e.Err = concurrency.ErrKeyDeleted })) },
-			`ERROR msg="lock lost" name=a key=a/1f token=7 err="mutex: session is expired: the key was deleted"`,
+			`ERROR msg="lock lost" name=a key=a/1f token=7 err="its key was deleted"`,
 		},
 		{
 			func() { trace.Lost(with(func(e *concurrency.LineEvent) { e.Err = concurrency.ErrClientClosed })) },
