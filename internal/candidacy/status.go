@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"sync"
 
+	"example.com/etcd/concurrency/internal/errs"
 	"example.com/etcd/concurrency/internal/lease"
+	"example.com/etcd/concurrency/internal/lock"
 	"example.com/etcd/concurrency/internal/observe"
 	"example.com/etcd/concurrency/internal/perclient"
 )
@@ -58,10 +60,20 @@ func (s *Status) Health() error {
 		return errNotRunning
 	case state.session != nil && state.queued:
 		return state.health()
-	case state.failure != nil:
-		return state.client.Conn.Explain(fmt.Errorf("%w: %w", errNotCandidate, state.failure))
 	}
-	return state.client.Conn.Explain(errNotCandidate)
+
+	conn := state.client.Conn
+	switch {
+	case state.failure == nil:
+		return conn.Explain(errNotCandidate)
+	case lease.TimedOut(state.failure):
+		return notCandidate(conn.Diagnose(state.failure))
+	}
+	return notCandidate(conn.Explain(lock.DescribeLoss(state.failure)))
+}
+
+func notCandidate(reason error) error {
+	return fmt.Errorf("%w: %w", errNotCandidate, errs.Inner(reason))
 }
 
 func (s leaderState) leading() bool { return s.term != nil && s.term.Err() == nil }
@@ -109,7 +121,12 @@ func (s *Status) observe(leader observe.Leader) {
 }
 
 func (s *Status) opened(session *lease.Lease) {
-	s.update(func(state *leaderState) { state.session, state.queued, state.term = session, false, nil })
+	s.update(func(state *leaderState) {
+		state.session, state.queued, state.term = session, false, nil
+		if lease.TimedOut(state.failure) { // that is over
+			state.failure = nil
+		}
+	})
 }
 
 // Joined is called when the candidate has a place in the queue.

@@ -10,22 +10,55 @@ import (
 	"example.com/etcd/concurrency/internal/rawclient"
 )
 
-// Explain adds to err why the client gets no responses, if that is known: the reason why it can't connect,
-// or else the last error of a request since the last response. It adds only text, so the result matches
-// the same errors as err. It does not block.
-func (c *Client) Explain(err error) error {
+// LastFailure returns why the client gets no responses: the reason why it can't connect, or else the last error of a
+// request since the last response. It returns nil if no reason is known, as when the members are frozen. It does not block.
+func (c *Client) LastFailure() error {
 	var last error
 	if p := c.lastFailure.Load(); p != nil {
 		last = *p
 	}
-	reason := cmp.Or(c.ConnectionError(), last)
-	if err == nil || reason == nil || strings.Contains(err.Error(), reason.Error()) {
-		return err
-	}
-	return fmt.Errorf("%w (last failure: %v)", err, reason)
+	return cmp.Or(c.ConnectionError(), last)
 }
 
-// Record notes the result of a request or a renewal for [Client.Explain].
+// Explain is [WithReason] for the client's [Client.LastFailure].
+func (c *Client) Explain(err error) error { return WithReason(err, c.LastFailure()) }
+
+// Diagnose is [Client.Explain] for an error that blames etcd, which may only have the wrong address. It also names the
+// endpoints. They come last, because they would push the reason out of sight.
+func (c *Client) Diagnose(err error) error {
+	if endpoints := c.Endpoints(); len(endpoints) > 0 {
+		return fmt.Errorf("%w; endpoints %v", c.Explain(err), endpoints)
+	}
+	return c.Explain(err)
+}
+
+// WithReason adds the reason to the text of err, in place of one that it has added before. The result matches the same
+// errors as err. If the reason is nil, it is err itself.
+func WithReason(err, reason error) error {
+	if reason == nil {
+		return err
+	}
+	if earlier, ok := err.(*explained); ok {
+		err = earlier.err
+	}
+
+	text := rawclient.PlainText(reason)
+	if strings.Contains(err.Error(), text) {
+		return err
+	}
+	return &explained{err, text}
+}
+
+type explained struct {
+	err    error
+	reason string
+}
+
+func (e *explained) Error() string { return fmt.Sprintf("%v (last failure: %s)", e.err, e.reason) }
+
+func (e *explained) Unwrap() error { return e.err }
+
+// Record notes the result of a request or a renewal for [Client.LastFailure].
 func (c *Client) Record(err error) {
 	switch {
 	case err == nil || !Transient(err):
