@@ -29,9 +29,10 @@ func (s *LeaderStatus) Leading() bool { return s.core.Leading() }
 func (s *LeaderStatus) Leader() Leader { return Leader(s.core.Leader()) }
 
 // Health returns nil if this process is the leader or a candidate and has a healthy session; see
-// [Session.Health]. Use it for readiness checks, not liveness checks: RunLeader recovers without a
-// restart.
+// [Session.Health]. Use it for readiness checks, not liveness checks: RunLeader recovers from an outage
+// without a restart.
 //
-// During the backoff of [WithRestart], the process is not a candidate. Health then returns an error,
-// which includes the error that has caused the backoff, if any.
+// During a backoff, the process is not a candidate. Health then returns an error, which includes the
+// error that has caused the backoff, if any. Nor is a former leader a candidate until its work has
+// returned. The error then names the work.
 func (s *LeaderStatus) Health() error { return s.core.Health() }

@@ -158,6 +158,15 @@ func TestAlerts(t *testing.T) {
 			start:  failingAfter(0),
 			firing: []string{"ElectionHasNoLeader", "LockLost"},
 		},
+		"restarted work always returns at once": {
+			start: func(f *fleet) {
+				for range 3 {
+					r, work := f.replica(), func(context.Context) error { return nil }
+					f.after(0, func() { f.runLeader(f.ctx, r, "leader", work, concurrency.WithRestart(func(error) {})) })
+				}
+			},
+			firing: []string{"ElectionHasNoLeader"},
+		},
 		"restarted work always fails after a while": {
 			start:  failingAfter(20 * time.Second),
 			firing: []string{"LockLost"},

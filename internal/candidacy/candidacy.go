@@ -7,7 +7,7 @@
 //   - No report of a leader or an error runs after [Run].
 //
 // candidacy.go has the rounds, and uses the other files, which know nothing of each other: sessions.go opens and closes
-// the sessions, term.go judges the result of the work, backoff.go spaces out the restarts of WithRestart, and status.go and
+// the sessions, term.go judges the result of the work, backoff.go spaces out the restarts, and status.go and
 // report.go keep the program informed.
 package candidacy
 
@@ -31,6 +31,16 @@ import (
 
 // fullStorePause is long, because a store stays full until an operator acts, and each attempt logs warnings.
 const fullStorePause = 10 * time.Second
+
+// So many brief terms in a row show that the work keeps returning at once. Fewer may be a leader that steps down for a
+// good reason.
+const (
+	maxBriefTerms = 10
+	// maxBriefRestarts applies if each term is followed by a backoff anyway, with which ten would take two minutes.
+	maxBriefRestarts = 5
+)
+
+var errReturnsAtOnce = errors.New("concurrency: the work keeps returning at once, and a replica leads only until its work returns")
 
 // Config has the arguments and options of RunLeader.
 type Config struct {
@@ -84,6 +94,7 @@ type candidacy struct {
 	sessions   sessions
 	backoff    backoff
 	lastTicket lock.Ticket // of the latest term
+	briefTerms int         // in a row, see [term.wasBrief]
 	hadRoom    bool        // the store was not full from the start
 }
 
@@ -93,6 +104,7 @@ type roundOutcome int
 const (
 	workFinished   roundOutcome = iota // the work has returned for a reason of its own
 	leadershipLost                     // the work has returned because its term has ended
+	returnedAtOnce                     // one of those two, but the work keeps ending its terms at once
 	failedForNow                       // there was no term, but the next round may have one
 	failedForGood                      // there was no term, because of a permanent error
 	storeFull                          // there was no term, because the store has become full
@@ -121,6 +133,9 @@ func (c *candidacy) run(ctx context.Context) error {
 				return err
 			}
 			c.prepareRestart(ctx, &t, err)
+			c.pause(running, c.backoff.next())
+		case returnedAtOnce:
+			c.announceIdleWork(ctx, &t)
 			c.pause(running, c.backoff.next())
 		case leadershipLost:
 			c.report(t.failure())
@@ -156,6 +171,18 @@ func (c *candidacy) prepareRestart(ctx context.Context, t *term, err error) {
 	c.Status.ended(err)
 	c.NewTracer().LeftTerm(ctx, c.Name, token, err)
 	c.report(err)
+}
+
+// announceIdleWork follows a round with the outcome returnedAtOnce. Such work has probably only started goroutines, or
+// defers Resign, so nobody does the leader's job. That counts as a failure, which lets the alert for a missing leader fire.
+// The function of WithRestart is not told, because programs may exit there.
+func (c *candidacy) announceIdleWork(ctx context.Context, t *term) {
+	if t.failure() != nil { // that says more
+		c.prepareRestart(ctx, t, nil)
+		return
+	}
+	c.Status.ended(errReturnsAtOnce)
+	c.NewTracer().LeftElection(ctx, c.Name, errReturnsAtOnce)
 }
 
 // report passes an error to the function of WithRestart. The round has resigned by then. If an outage has prevented that,
@@ -214,12 +241,8 @@ func (c *candidacy) round(ctx context.Context, t *term) (roundOutcome, error) {
 	}
 
 	switch {
-	case c.Report != nil && t.resigned() && t.failure() != nil:
-		return workFinished, t.result // it needs a backoff, even if it is joined with the cancellation
-	case t.began && t.wasCutShort(err):
-		return leadershipLost, t.result
 	case t.began:
-		return workFinished, t.result
+		return c.outcomeOfTerm(ctx, t, err), t.result
 	case reportsKeyGone(err):
 		return failedForNow, err
 	default:
@@ -235,6 +258,7 @@ func (c *candidacy) serve(ctx context.Context, e *lock.Election, work Work, t *t
 
 	start := time.Now()
 	t.result = work(ctx)
+	c.Status.workReturned()
 	t.length = time.Since(start)
 	t.interruption, t.ctxErr = context.Cause(ctx), ctx.Err()
 
@@ -242,6 +266,28 @@ func (c *candidacy) serve(ctx context.Context, e *lock.Election, work Work, t *t
 	// failed for another reason: a resignation that is retried cannot know who has deleted the key.
 	if t.writeWasRejected() {
 		t.keyWasGone = e.Gone(ctx, ticket)
+	}
+}
+
+// outcomeOfTerm judges a round in which the work was called, and counts the brief terms. leadErr is the error of
+// [lock.Election.Serve].
+func (c *candidacy) outcomeOfTerm(ctx context.Context, t *term, leadErr error) roundOutcome {
+	if t.wasBrief() && c.stopped(ctx) == nil {
+		c.briefTerms++
+	} else {
+		c.briefTerms = 0
+	}
+
+	restarts, cutShort := c.Report != nil, t.wasCutShort(leadErr)
+	switch {
+	case cutShort && c.briefTerms >= maxBriefTerms, !cutShort && restarts && c.briefTerms >= maxBriefRestarts:
+		return returnedAtOnce
+	case restarts && t.resigned() && t.failure() != nil:
+		return workFinished // it needs a backoff, even if it is joined with the cancellation
+	case cutShort:
+		return leadershipLost
+	default:
+		return workFinished
 	}
 }
 

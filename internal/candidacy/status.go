@@ -25,6 +25,7 @@ type leaderState struct {
 	queued   bool             // the session has joined the election
 	failure  error            // why the last campaign or term ended
 	term     context.Context  // the context of work; nil until the session leads
+	working  bool             // the work has not returned
 	self     observe.Leader   // this process at the start of its latest term
 	observed observe.Leader
 }
@@ -80,11 +81,15 @@ func (s leaderState) leading() bool { return s.term != nil && s.term.Err() == ni
 
 // health is the health of a session that has joined the election.
 func (s leaderState) health() error {
-	// A deposed leader does not campaign again until its work has returned.
-	if s.term != nil && !s.leading() {
-		return fmt.Errorf("%w: %w", errNotCandidate, context.Cause(s.term))
+	if s.term == nil || s.leading() {
+		return s.session.Health()
 	}
-	return s.session.Health()
+
+	cause := lock.DescribeLoss(context.Cause(s.term))
+	if s.working { // a deposed leader does not campaign again until then, however healthy etcd is
+		return notCandidate(fmt.Errorf("the work has not returned, although its term is over (it ended with: %w)", errs.Inner(cause)))
+	}
+	return notCandidate(cause)
 }
 
 func (s *Status) load() leaderState {
@@ -135,7 +140,11 @@ func (s *Status) Joined() {
 }
 
 func (s *Status) elected(term context.Context, self observe.Leader) {
-	s.update(func(state *leaderState) { state.term, state.self = term, self })
+	s.update(func(state *leaderState) { state.term, state.working, state.self = term, true, self })
+}
+
+func (s *Status) workReturned() {
+	s.update(func(state *leaderState) { state.working = false })
 }
 
 func (s *Status) ended(err error) {

@@ -132,8 +132,9 @@ func TestExplain_WaiterNamesAnOutageOnlyWhileItLasts(t *testing.T) {
 // The next renewal is 20 s away, and until then no response could show that the connection is back.
 func TestExplain_ForgetsAStreamThatBrokeBetweenRenewals(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
-		mustAcquire(t, s.Locks, "lock")
+		s.current()
 		s.Sleep(21 * time.Second)
+		mustAcquire(t, s.Locks, "lock") // it has no watch yet, whose read would get such a response
 		s.network.Cut()
 		text, _ := timeOut(t, s.Locks, 10*time.Millisecond)
 		require.Equal(t, timedOut+"the holder is in this process", text)
