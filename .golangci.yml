@@ -29,6 +29,7 @@ linters:
             - go.etcd.io/etcd/api/v3/
             - go.etcd.io/etcd/client/v3$
             - go.etcd.io/etcd/client/v3/namespace$
+            - go.uber.org/zap$
             - google.golang.org/grpc
         balancer: # is experimental in gRPC, so only programs that import failover may depend on it
           files:

@@ -21,9 +21,9 @@ type direct struct {
 
 func newDirect(api v3.KV) *direct {
 	d := &direct{api: api}
-	api, d.namespace = withoutNamespaces(api, namespacedKV)
-	d.remote, d.opts = fieldAs[pb.KVClient](api, "remote"), fieldAs[[]grpc.CallOption](api, "callOpts")
-	if !sameImplementation(api, stockKV) || d.opts == nil {
+	api, d.namespace = kvNamespace.unwrap(api)
+	d.remote, d.opts = kvRemote.of(api), kvCallOptions.of(api)
+	if !sameImplementation(api, stockKV, kvRemote) || d.opts == nil {
 		return nil
 	}
 	return d

@@ -3,11 +3,8 @@ package rawclient
 import (
 	"context"
 	"errors"
-	"reflect"
 	"slices"
-	"sync"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
@@ -29,8 +26,8 @@ func (c *Client) CanLogIn() bool {
 func (c *Client) StreamsShareLogins() bool { return c.sharesLogins }
 
 func sharesLogins(client *v3.Client) bool {
-	options, _ := config[[]grpc.DialOption](client, "DialOptions")
-	return slices.ContainsFunc(options, func(o grpc.DialOption) bool {
+	config, _ := configOf(client)
+	return slices.ContainsFunc(config.DialOptions, func(o grpc.DialOption) bool {
 		own, ok := o.(OwnOption)
 		return ok && own.SharesLogins
 	})
@@ -68,42 +65,4 @@ func loginOptions(ctx context.Context, opts []grpc.CallOption) []grpc.CallOption
 		return opts
 	}
 	return append(slices.Clip(opts), noLoginOption())
-}
-
-var noLoginOption = zeroingOption("retryAuth")
-
-// zeroingOption returns a call option that sets one of the retry settings of the client's interceptor to zero.
-// If the client has changed, the option does nothing. The type of such options is private, so it is taken from
-// one that the client passes for a read.
-func zeroingOption(setting string) func() grpc.CallOption {
-	return sync.OnceValue(func() (option grpc.CallOption) {
-		defer func() {
-			if recover() != nil {
-				option = grpc.EmptyCallOption{}
-			}
-		}()
-		spy, kv := new(optionSpy), v3.RetryKVClient(&v3.Client{})
-		field(kv, "kc").Set(reflect.ValueOf(spy))
-		_, _ = kv.Range(context.Background(), nil)
-
-		made := reflect.New(reflect.TypeOf(spy.opts[0]))
-		apply := field(made.Interface(), "applyFunc")
-		apply.Set(reflect.MakeFunc(apply.Type(), func(args []reflect.Value) []reflect.Value {
-			field(args[0].Interface(), setting).SetZero()
-			return nil
-		}))
-		apply.Call([]reflect.Value{reflect.New(apply.Type().In(0).Elem())}) // panics here rather than in a request
-		return made.Elem().Interface().(grpc.CallOption)
-	})
-}
-
-// optionSpy records the options of a read.
-type optionSpy struct {
-	pb.KVClient
-	opts []grpc.CallOption
-}
-
-func (s *optionSpy) Range(_ context.Context, _ *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
-	s.opts = opts
-	return nil, errors.ErrUnsupported
 }

@@ -1,28 +1,26 @@
 package rawclient
 
-import (
-	"reflect"
+import "reflect"
 
-	"go.etcd.io/etcd/client/v3/namespace"
-)
+// A namespaceType is the type with which package namespace wraps an API.
+type namespaceType[API any] struct {
+	wrapper reflect.Type
+	inner   field[API, API]
+	prefix  field[API, string]
+}
 
-// The wrappers of package namespace.
-var (
-	namespacedKV      = namespace.NewKV(nil, "")
-	namespacedLease   = namespace.NewLease(nil, "")
-	namespacedWatcher = namespace.NewWatcher(nil, "")
-)
+func declareNamespace[API any](sample API, inner, prefix string) namespaceType[API] {
+	n := namespaceType[API]{inner: declare[API](sample, inner), prefix: declare[string](sample, prefix)}
+	if wrapper := reflect.TypeOf(sample); n.inner.fits(wrapper) && n.prefix.fits(wrapper) {
+		n.wrapper = wrapper // otherwise a namespace counts as any other wrapper
+	}
+	return n
+}
 
-// withoutNamespaces removes the wrappers of api that have the type of namespaced, and returns the
-// prefix that they add to each key.
-func withoutNamespaces[API any](api, namespaced API) (inner API, prefix string) {
-	for reflect.TypeOf(api) == reflect.TypeOf(namespaced) {
-		pfx := field(api, "pfx") // a string or a []byte
-		if !pfx.IsValid() || !pfx.CanConvert(reflect.TypeFor[string]()) {
-			break
-		}
-		prefix = pfx.Convert(reflect.TypeFor[string]()).String() + prefix
-		api = fieldAs[API](api, reflect.TypeFor[API]().Name())
+// unwrap removes the namespaces around api, and returns the prefix that they add to each key.
+func (n namespaceType[API]) unwrap(api API) (inner API, prefix string) {
+	for n.wrapper != nil && reflect.TypeOf(api) == n.wrapper {
+		api, prefix = n.inner.of(api), n.prefix.of(api)+prefix
 	}
 	return api, prefix
 }

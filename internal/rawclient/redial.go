@@ -130,9 +130,9 @@ func resetBackoff(conn *grpc.ClientConn) {
 		return
 	}
 	standIn := new(grpc.ClientConn)
-	subchannels, copied := field(conn, "conns"), field(standIn, "conns")
+	subchannels, copied := connSubchannels.valueIn(reflect.ValueOf(conn)), connSubchannels.valueIn(reflect.ValueOf(standIn))
 	copied.Set(reflect.MakeMap(subchannels.Type()))
-	mu, _ := reflect.TypeAssert[*sync.RWMutex](field(conn, "mu").Addr())
+	mu := connMutex.addressIn(conn)
 	mu.RLock()
 	for key, value := range subchannels.Seq2() {
 		copied.SetMapIndex(key, value)
@@ -141,13 +141,20 @@ func resetBackoff(conn *grpc.ClientConn) {
 	standIn.ResetConnectBackoff()
 }
 
-// canResetBackoff reports whether grpc.ClientConn has the fields that resetBackoff uses, and whether
+// resetBackoffFits reports whether grpc.ClientConn has the fields that resetBackoff uses, and whether
 // ResetConnectBackoff works without the others.
-var canResetBackoff = sync.OnceValue(func() (ok bool) {
+func resetBackoffFits() (ok bool) {
 	defer func() { ok = recover() == nil && ok }()
 	conn := new(grpc.ClientConn)
 	conn.ResetConnectBackoff()
-	mu, subchannels := field(conn, "mu"), field(conn, "conns")
-	return mu.IsValid() && mu.Type() == reflect.TypeFor[sync.RWMutex]() &&
-		subchannels.IsValid() && subchannels.Type().String() == "map[*grpc.addrConn]struct {}"
-})
+	return connMutex.addressIn(conn) != nil && subchannelType() != nil
+}
+
+// subchannelType returns the private type of gRPC's subchannels, or nil if a connection has no set of them.
+func subchannelType() reflect.Type {
+	set := connSubchannels.typeIn(reflect.TypeFor[*grpc.ClientConn]())
+	if set == nil || set.String() != "map[*grpc.addrConn]struct {}" {
+		return nil
+	}
+	return set.Key()
+}

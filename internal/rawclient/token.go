@@ -2,7 +2,6 @@ package rawclient
 
 import (
 	"context"
-	"fmt"
 	"reflect"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -17,12 +16,33 @@ type tokenCredentials interface {
 }
 
 // Token returns the auth token that etcd's client sends on one of gRPC's subchannels, or "".
-func Token[SubConn any](conn SubConn) string { return tokenIn(credentialsOf(field(conn, "ac"))) }
+func Token(conn subConn) string { return tokenIn(etcdsAmong(subConnCredentials.of(conn))) }
+
+// subConn stands for balancer.SubConn, whose package only programs with the failover options may depend on.
+type subConn interface {
+	Connect()
+	Shutdown()
+}
+
+// subConnType returns gRPC's implementation of balancer.SubConn, or nil. No public function leads to it without a
+// connection, but each subchannel refers to the one that wraps it.
+func subConnType() reflect.Type {
+	subchannel := subchannelType()
+	if subchannel == nil {
+		return nil
+	}
+	for f := range subchannel.Elem().Fields() {
+		if f.Type.Kind() == reflect.Pointer && f.Type.Implements(reflect.TypeFor[subConn]()) {
+			return f.Type
+		}
+	}
+	return nil
+}
 
 // WithoutToken calls send while etcd's client sends no auth token. It puts the token back, unless there is a new one
 // by then, because a login of the program itself does not replace it.
 func WithoutToken(conn *grpc.ClientConn, send func() error) error {
-	c := credentialsOf(reflect.ValueOf(conn))
+	c := etcdsAmong(connCredentials.of(conn))
 	if token := tokenIn(c); token != "" {
 		c.UpdateAuthToken("")
 		defer func() {
@@ -42,15 +62,13 @@ func tokenIn(c credentials.PerRPCCredentials) string {
 	return md[rpctypes.TokenFieldNameGRPC]
 }
 
-// credentialsOf searches the dial options of a channel or a subchannel. It may return nil.
-func credentialsOf(channel reflect.Value) tokenCredentials {
-	if f := fieldOf(fieldOf(fieldOf(reflect.Indirect(channel), "dopts"), "copts"), "PerRPCCredentials"); f.IsValid() {
-		all, _ := reflect.TypeAssert[[]credentials.PerRPCCredentials](f)
-		for _, c := range all {
-			// The program's own credentials may block or send requests, so only etcd's are asked for a token.
-			if c, ok := c.(tokenCredentials); ok && fmt.Sprintf("%T", c) == "*credentials.perRPCCredential" {
-				return c
-			}
+// etcdsAmong returns the credentials of etcd's client, or nil. The program's own may block or send requests, so they must
+// not be asked for a token.
+func etcdsAmong(all []credentials.PerRPCCredentials) tokenCredentials {
+	for _, c := range all {
+		t := reflect.TypeOf(c)
+		if c, ok := c.(tokenCredentials); ok && t.Kind() == reflect.Pointer && t.Elem().PkgPath() == "go.etcd.io/etcd/client/v3/credentials" {
+			return c
 		}
 	}
 	return nil

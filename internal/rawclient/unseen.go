@@ -1,9 +1,6 @@
 package rawclient
 
-import (
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc"
-)
+import "google.golang.org/grpc"
 
 // An OwnOption is a dial option of this module. It shows no request to the program, and reads none of the
 // program's context values.
@@ -27,13 +24,12 @@ func (c *Client) Unseen() bool { return c.disconnected != nil && !c.KVReplaced()
 // checkOptions sets c.disconnected, unless the program may see the requests.
 func (c *Client) checkOptions() {
 	conn := c.client.ActiveConnection()
-	options, known := config[[]grpc.DialOption](c.client, "DialOptions")
-	if c.direct == nil || conn == nil || !known ||
-		fieldAs[*grpc.ClientConn](fieldAs[pb.KVClient](c.direct.remote, "kc"), "cc") != conn {
+	config, known := configOf(c.client)
+	if c.direct == nil || conn == nil || !known || kvConn.of(plainKVClient.of(c.direct.remote)) != conn {
 		return
 	}
 	disconnected := c.Disconnected
-	for _, o := range options {
+	for _, o := range config.DialOptions {
 		own, ok := o.(OwnOption)
 		if !ok {
 			return
