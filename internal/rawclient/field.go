@@ -81,10 +81,11 @@ func (f field[Owner, T]) of(owner Owner) (value T) {
 	return value
 }
 
-// addressIn returns a pointer to the field, or nil if the owner has no such field with exactly the type T.
+// addressIn returns a pointer to the field, or nil if the owner has no such field with the same underlying type as T.
 func (f field[Owner, T]) addressIn(owner Owner) (address *T) {
-	if v := f.path.valueIn(reflect.ValueOf(owner)); v.IsValid() {
-		address, _ = reflect.TypeAssert[*T](v.Addr())
+	v, want := f.path.valueIn(reflect.ValueOf(owner)), reflect.TypeFor[*T]()
+	if v.IsValid() && v.Addr().CanConvert(want) {
+		address, _ = reflect.TypeAssert[*T](v.Addr().Convert(want))
 	}
 	return address
 }
