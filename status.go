@@ -33,6 +33,6 @@ func (s *LeaderStatus) Leader() Leader { return Leader(s.core.Leader()) }
 // without a restart.
 //
 // During a backoff, the process is not a candidate. Health then returns an error, which includes the
-// error that has caused the backoff, if any. Nor is a former leader a candidate until its work has
-// returned. The error then names the work.
+// error that has caused the backoff, if any. Health also returns an error if the process has lost the
+// leadership and its work has not returned yet. The error says so.
 func (s *LeaderStatus) Health() error { return s.core.Health() }

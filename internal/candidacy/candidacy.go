@@ -272,18 +272,22 @@ func (c *candidacy) serve(ctx context.Context, e *lock.Election, work Work, t *t
 // outcomeOfTerm judges a round in which the work was called, and counts the brief terms. leadErr is the error of
 // [lock.Election.Serve].
 func (c *candidacy) outcomeOfTerm(ctx context.Context, t *term, leadErr error) roundOutcome {
-	if t.wasBrief() && c.stopped(ctx) == nil {
+	restarts, cutShort := c.Report != nil, t.wasCutShort(leadErr)
+
+	// Such a failure is reported and followed by a backoff, even if the work has joined it with the result of its Resign.
+	failed := restarts && t.failure() != nil && (!cutShort || t.resigned())
+
+	if t.wasBrief() && !failed && c.stopped(ctx) == nil {
 		c.briefTerms++
 	} else {
 		c.briefTerms = 0
 	}
 
-	restarts, cutShort := c.Report != nil, t.wasCutShort(leadErr)
 	switch {
+	case failed:
+		return workFinished
 	case cutShort && c.briefTerms >= maxBriefTerms, !cutShort && restarts && c.briefTerms >= maxBriefRestarts:
 		return returnedAtOnce
-	case restarts && t.resigned() && t.failure() != nil:
-		return workFinished // it needs a backoff, even if it is joined with the cancellation
 	case cutShort:
 		return leadershipLost
 	default:

@@ -102,6 +102,28 @@ func TestRunLeader_WorkThatKeepsFailingAtOnceKeepsItsError(t *testing.T) {
 	}
 }
 
+func TestRunLeader_FailuresDoNotCountAsReturningAtOnce(t *testing.T) {
+	t.Parallel()
+	virtualElectionTest(t, func(t *testing.T, b *electionFixture) {
+		const failing = 4
+		terms := 0
+		l, stop := observeLeader(t, b, true, func(ctx context.Context, _ *concurrency.Election) error {
+			switch terms++; {
+			case terms <= failing:
+				return errWork
+			case terms > failing+1: // it steps down once
+				<-ctx.Done()
+			}
+			return nil
+		})
+		defer stop()
+
+		time.Sleep(2 * time.Minute)
+		require.True(t, l.Leading())
+		require.EqualValues(t, failing, l.failures.Load())
+	})
+}
+
 func TestRunLeader_CampaignsPromptlyUnlessTheWorkKeepsReturningAtOnce(t *testing.T) {
 	t.Parallel()
 	for name, endTerm := range map[string]func(*testing.T, *electionFixture, int, context.Context, *concurrency.Election){
