@@ -66,7 +66,8 @@ func (c *call) explain(ctx context.Context, err error) error {
 // whyLate tells a busy lock from an etcd that doesn't respond. Health does that too, but only after two thirds of the
 // session's lifetime.
 //
-// A waiter sends no requests, so it can't tell a frozen etcd from a quiet queue. It names the last key ahead that it knows.
+// A place that waits in etcd's queue sends no requests, so it can't tell a frozen etcd from a quiet queue. Its calls name the
+// last known key ahead until an audit or a renewal has failed. With the default TTL, that can take over half a minute.
 func (c *call) whyLate() error {
 	conn := c.broker.pool.shared.Conn
 	switch {
@@ -75,7 +76,7 @@ func (c *call) whyLate() error {
 	case c.behindHolder:
 		return errHolderHere
 	case c.obstacle.keyAhead != "":
-		return fmt.Errorf("it is locked, and the key ahead is %.250q", c.obstacle.keyAhead)
+		return fmt.Errorf("it is locked, and the last known key ahead is %.250q", c.obstacle.keyAhead)
 	}
 	return errBusyHere
 }

@@ -43,7 +43,7 @@ func levelOfFailure(ctx context.Context, err error) string {
 func TestExplain_TimeoutOfABusyLock(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		rival := mustAcquire(t, openLocks(t, s.outside), "lock")
-		want := fmt.Sprintf("%sit is locked, and the key ahead is %q", timedOut, rival.Key())
+		want := fmt.Sprintf("%sit is locked, and the last known key ahead is %q", timedOut, rival.Key())
 
 		text, level := timeOut(t, s.Locks, time.Second)
 		require.Equal(t, want, text)
