@@ -29,8 +29,9 @@ func WithOverlap() LoopOption {
 // TestElectionLoop tests an election loop: code that opens a session, campaigns or locks a Mutex, runs
 // the leader's work, and starts over. It runs two replicas of the loop through network partitions and
 // an etcd outage, several times each. It fails t if a fault makes both replicas work at once, if one
-// never leads again, or if one does not stop. It ends at the first failure, so run it again after each
-// fix. Later versions may add faults, and reword the failures.
+// never leads again, or if a leader does not stop when its context is done. Leaders may step down and
+// take turns. The test ends at the first failure, so run it again after each fix. Later versions may add
+// faults, and reword the failures.
 //
 //	func TestLoop(t *testing.T) {
 //		concurrencytest.TestElectionLoop(t, 30, runLoop)
@@ -51,8 +52,8 @@ func WithOverlap() LoopOption {
 //   - If the loop exits the process on failure, make it return instead, and act as its supervisor: cancel
 //     the work, wait a second, and start the loop again.
 //
-// If the loop leaks a goroutine, the test binary panics with "deadlock", and the stack traces show which
-// one. Any verdict is printed above the panic.
+// Goroutines that the loop leaves behind do not fail the test. But a loop that retries without a pause
+// stops virtual time, so the test cannot end. The test binary then panics with the verdict.
 func TestElectionLoop(
 	t *testing.T, ttl int,
 	loop func(ctx context.Context, client *clientv3.Client, name string, work func(context.Context) error) error,
@@ -70,8 +71,8 @@ func TestElectionLoop(
 
 	for _, s := range test.scenarios() {
 		passed := t.Run(s.name, func(t *testing.T) {
-			for round := range loopRounds {
-				Run(t, func(t *testing.T, etcd *Server) { test.play(t, etcd, s, round) })
+			for n := range loopRounds {
+				test.playRound(t, s, n)
 			}
 		})
 		if !passed {

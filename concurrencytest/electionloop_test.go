@@ -1,7 +1,6 @@
 package concurrencytest_test
 
 import (
-	"context"
 	"os"
 	"os/exec"
 	"strings"
@@ -9,7 +8,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency/concurrencytest"
 	"example.com/etcd/concurrency/internal/etcdtest/testsize"
@@ -19,8 +17,10 @@ const (
 	givesUp      = "give up when NewSession fails"
 	keepsSession = "exit or keep its old session"
 	keepsWorking = "keep working after its session has ended"
-	neverWorks   = "before any fault"
+	neverWorks   = "are working before any fault"
 	neverReturns = "has not returned"
+	resignsEarly = "at once before any fault"
+	spins        = "keeps time from passing"
 )
 
 func TestElectionLoop_Verdicts(t *testing.T) {
@@ -29,9 +29,11 @@ func TestElectionLoop_Verdicts(t *testing.T) {
 	sleep := []concurrencytest.LoopOption{concurrencytest.WithMaxSleep(5 * time.Minute)}
 
 	for name, c := range map[string]struct {
-		loop    func(context.Context, *clientv3.Client, string, job) error
+		loop    loopFunc
 		opts    []concurrencytest.LoopOption
 		verdict string // empty if the loop has to pass
+		when    string // part of the verdict
+		panics  bool
 	}{
 		"RunLeader":                       {loop: runLeader},
 		"no flaw":                         {loop: loop{}.run},
@@ -56,6 +58,15 @@ func TestElectionLoop_Verdicts(t *testing.T) {
 		"never works":                     {loop: neverWork, verdict: neverWorks},
 		"works through the shutdown":      {loop: workThroughShutdown, verdict: neverReturns},
 		"ignores the shutdown":            {loop: ignoreShutdown, verdict: neverReturns},
+
+		"steps down":                          {loop: stepDown},
+		"steps down, and resigns too early":   {loop: resignBeforeStopping, verdict: resignsEarly},
+		"steps down, and keeps working":       {loop: workForWholeTerm, verdict: keepsWorking, when: "after the leader has lost"},
+		"leaves a goroutine":                  {loop: leaveGoroutine(runLeader)},
+		"leaves a goroutine, and never works": {loop: leaveGoroutine(neverWork), verdict: neverWorks},
+		"spins after its verdict":             {loop: campaignForEver, verdict: keepsSession, panics: true},
+		"spins when its session has ended":    {loop: spinAfterSession, verdict: spins, when: "after the standby has lost", panics: true},
+		"polls without a pause":               {loop: pollWithoutPause, verdict: spins, when: "passing before any fault", panics: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -70,7 +81,9 @@ func TestElectionLoop_Verdicts(t *testing.T) {
 			cmd.Env = append(os.Environ(), child+"=1")
 			out, err := cmd.CombinedOutput()
 			require.Error(t, err, "%s", out)
-			for _, text := range []string{givesUp, keepsSession, keepsWorking, neverWorks, neverReturns, "panic:", "DATA RACE"} {
+			require.Contains(t, string(out), c.when)
+			require.Equal(t, c.panics, strings.Contains(string(out), "panic:"), "%s", out)
+			for _, text := range []string{givesUp, keepsSession, keepsWorking, neverWorks, neverReturns, resignsEarly, spins, "DATA RACE"} {
 				require.Equal(t, text == c.verdict, strings.Contains(string(out), text), "%q in\n%s", text, out)
 			}
 		})

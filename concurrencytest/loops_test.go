@@ -36,6 +36,87 @@ func stopLate(ctx context.Context, client *clientv3.Client, name string, work jo
 	})
 }
 
+func stepDown(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	return runLeader(ctx, client, name, func(ctx context.Context) error {
+		term, cancel := context.WithTimeout(ctx, 20*time.Second)
+		defer cancel()
+		work(term)
+		return ctx.Err()
+	})
+}
+
+func resignBeforeStopping(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	return runLeader(ctx, client, name, func(leading context.Context) error {
+		term, cancel := context.WithTimeout(ctx, 101*time.Second)
+		go func() {
+			defer cancel()
+			work(term)
+		}()
+		select {
+		case <-time.After(100 * time.Second):
+		case <-leading.Done():
+			cancel()
+		}
+		return nil
+	})
+}
+
+// workForWholeTerm ignores the end of its session. Its terms are so long that host-2 leads when the faults begin.
+func workForWholeTerm(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	return runLeader(ctx, client, name, func(context.Context) error {
+		term, cancel := context.WithTimeout(ctx, 4*time.Minute)
+		defer cancel()
+		work(term)
+		return nil
+	})
+}
+
+type loopFunc = func(context.Context, *clientv3.Client, string, job) error
+
+func leaveGoroutine(loop loopFunc) loopFunc {
+	return func(ctx context.Context, client *clientv3.Client, name string, work job) error {
+		go func() { select {} }()
+		return loop(ctx, client, name, work)
+	}
+}
+
+// campaignForEver keeps its session. Campaign slows it down, until the client is closed.
+func campaignForEver(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	s, err := concurrency.NewSession(client, concurrency.WithTTL(30))
+	if err != nil {
+		return err
+	}
+	go func() {
+		for concurrency.NewElection(s, election).Campaign(context.Background(), name) != nil {
+		}
+		work(s.Ctx())
+	}()
+	<-ctx.Done()
+	return nil
+}
+
+func spinAfterSession(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	s, err := concurrency.NewSession(client, concurrency.WithTTL(30))
+	if err != nil {
+		return err
+	}
+	for ctx.Err() == nil {
+		if s.Ctx().Err() == nil {
+			concurrency.NewElection(s, election).Lead(ctx, name, work)
+		}
+	}
+	return nil
+}
+
+func pollWithoutPause(ctx context.Context, client *clientv3.Client, _ string, work job) error {
+	locks := concurrency.NewLocks(client, concurrency.WithTTL(30))
+	defer locks.Close(ctx)
+	for ctx.Err() == nil {
+		locks.Do(ctx, election, func(ctx context.Context, _ *concurrency.Held) error { return work(ctx) }, concurrency.MaxWait(0))
+	}
+	return nil
+}
+
 // A loop is safe if it is the zero value.
 type loop struct {
 	maxFailures      int  // of NewSession; 0 for no limit

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
@@ -15,6 +16,8 @@ type electionLoop = func(ctx context.Context, client *clientv3.Client, name stri
 
 // replicas runs an election loop as several processes would, and knows which of them are working.
 type replicas struct {
+	started    []*replica
+	began      chan struct{} // has a token if a term has begun since the last one was taken
 	overlapped atomic.Bool
 
 	mu    sync.Mutex
@@ -22,6 +25,7 @@ type replicas struct {
 }
 
 type replica struct {
+	network  *Network
 	process  context.Context
 	stop     context.CancelFunc
 	returned atomic.Bool
@@ -37,9 +41,12 @@ type term struct {
 // that is stopped no longer counts, because a job that polls a flag would always overlap with its successor.
 func (t term) over() bool { return t.ctx.Err() != nil || t.process.Err() != nil }
 
-func (all *replicas) start(t *testing.T, loop electionLoop, client *clientv3.Client, name string) {
-	r := new(replica)
+func (all *replicas) start(t *testing.T, loop electionLoop, etcd *Server, name string) {
+	client, network := etcd.Client()
+	r := &replica{network: network}
 	r.process, r.stop = context.WithCancel(t.Context())
+	all.started = append(all.started, r)
+
 	work := func(ctx context.Context) error {
 		all.begin(term{r, ctx})
 		select {
@@ -66,6 +73,25 @@ func (all *replicas) begin(t term) {
 
 	if len(all.leaders()) > 1 {
 		all.overlapped.Store(true)
+	}
+	select {
+	case all.began <- struct{}{}:
+	default:
+	}
+}
+
+// awaitLeaders is like leaders, but waits up to the limit while there is none. A loop whose leaders step down has a
+// pause between two terms.
+func (all *replicas) awaitLeaders(limit time.Duration) []term {
+	for timeout := time.After(limit); ; {
+		if leaders := all.leaders(); len(leaders) > 0 {
+			return leaders
+		}
+		select {
+		case <-all.began:
+		case <-timeout:
+			return nil
+		}
 	}
 }
 

@@ -1,0 +1,117 @@
+package concurrencytest
+
+import (
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+)
+
+// spinLimit is how long a minute of virtual time may take. It usually takes less than a tenth of a second.
+const spinLimit = 20 * time.Second
+
+// A round is one run of a scenario, on a server of its own.
+type round struct {
+	loopTest
+	scenario
+	number int
+
+	all replicas
+	// ifStuck is the verdict if the round can't end. The watchdog has to print that, because go test would wait for its
+	// timeout, and then drop what the test has logged.
+	ifStuck atomic.Pointer[string]
+}
+
+func (l loopTest) playRound(t *testing.T, s scenario, number int) {
+	r := &round{loopTest: l, scenario: s, number: number}
+	r.enter("before any fault")
+	advice := func() string { return *r.ifStuck.Load() }
+	run(t, virtual.Options{Slow: spinLimit, Advice: advice, MayLeak: true}, r.play)
+}
+
+// enter records how far the round has got.
+func (r *round) enter(stage string) {
+	r.ifStuck.Store(new(fmt.Sprintf("The loop keeps time from passing %s.\n%s", stage, advicePause)))
+}
+
+// fail ends the round with a verdict.
+func (r *round) fail(t *testing.T, format string, args ...any) {
+	t.Helper()
+	verdict := fmt.Sprintf(format, args...)
+	r.ifStuck.Store(new(verdict + "\nThe loop also keeps the test from ending.\n" + advicePause))
+	t.Fatal(verdict)
+}
+
+func (r *round) play(t *testing.T, etcd *Server) {
+	t.Cleanup(func() { time.Sleep(r.patience()) }) // lets the goroutines of stopped replicas wake up and exit
+
+	r.all.began = make(chan struct{}, 1) // in virtual time
+	for _, name := range []string{"host-1", "host-2"} {
+		r.all.start(t, r.loop, etcd, name)
+		time.Sleep(r.patience())
+		r.leaderBeforeFault(t)
+	}
+
+	// From round to round, the fault moves by a fifth of the TTL relative to the renewals. It moves by a further TTL
+	// relative to the terms, so that a leader which steps down now and then isn't always just about to.
+	time.Sleep(time.Duration(r.number) * (r.ttl + r.ttl/loopRounds))
+	r.causeFault(t, etcd)
+	time.Sleep(r.patience())
+
+	for range 2 { // each leader is stopped in turn, to see that both replicas can lead
+		r.stop(t, r.leaderAfterFault(t))
+	}
+}
+
+func (r *round) leaderBeforeFault(t *testing.T) *replica {
+	leaders := r.all.awaitLeaders(r.patience())
+	switch {
+	case len(leaders) != 1:
+		r.fail(t, "%d leaders are working before any fault.\n%s\n%s", len(leaders), adviceCallWork, adviceMaxSleep)
+	case r.all.overlapped.Load() && !r.allowsOverlap:
+		r.fail(t, "Two leaders have worked at once before any fault.\n%s\n%s", adviceResign, adviceCallWork)
+	}
+	return leaders[0].replica
+}
+
+// causeFault returns when the fault is over.
+func (r *round) causeFault(t *testing.T, etcd *Server) {
+	leader := r.leaderBeforeFault(t)
+	r.enter("after " + r.name)
+
+	for _, replica := range r.all.started {
+		if replica == leader {
+			replica.network.Stall(r.cutLeader)
+		} else {
+			replica.network.Stall(r.cutStandby)
+		}
+	}
+	time.Sleep(max(r.cutLeader, r.cutStandby))
+	if r.outage > 0 {
+		etcd.Restart(r.outage)
+	}
+}
+
+func (r *round) leaderAfterFault(t *testing.T) *replica {
+	leaders := r.all.awaitLeaders(r.patience())
+	switch {
+	case len(leaders) > 1:
+		r.fail(t, "Two leaders keep working after %s.\n%s", r.name, adviceStopWork)
+	case r.all.overlapped.Load() && !r.allowsOverlap:
+		r.fail(t, "Two leaders have worked at once after %s.\n%s\n%s", r.name, adviceStopWork, adviceOverlap)
+	case len(leaders) == 0:
+		r.fail(t, "A replica never leads again after %s.\n%s\n%s", r.name, r.advice, adviceMaxSleep)
+	}
+	return leaders[0].replica
+}
+
+func (r *round) stop(t *testing.T, leader *replica) {
+	r.enter("after its context was canceled")
+	leader.stop()
+	time.Sleep(r.patience())
+	if !leader.returned.Load() {
+		r.fail(t, "The loop has not returned %v after its context was canceled.\n%s\n%s", r.patience(), adviceReturn, adviceMaxSleep)
+	}
+}
