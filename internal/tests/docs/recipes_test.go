@@ -18,6 +18,7 @@ func TestRecipes_AreOnThePages(t *testing.T) {
 		{"checkpoint", "checkpoint_test.go", "elections.md"},
 		{"doWithPermit", "permit_test.go", "locks.md"},
 		{"secureClient", "client_test.go", "operations.md"},
+		{"checkEtcd", "startup_test.go", "guide.md"},
 		{"retryCheckpoint", "checkpoint_retry_test.go", "elections.md"},
 	} {
 		source, err := os.ReadFile(r.file)
