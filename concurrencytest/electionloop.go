@@ -53,7 +53,8 @@ func WithOverlap() LoopOption {
 //     the work, wait a second, and start the loop again.
 //
 // Goroutines that the loop leaves behind do not fail the test. But a loop that retries without a pause
-// stops virtual time, so the test cannot end. The test binary then panics with the verdict.
+// stops virtual time, so the test cannot end. The test binary then panics with the verdict. A loop that
+// polls etcd many times a second can make the test take minutes.
 func TestElectionLoop(
 	t *testing.T, ttl int,
 	loop func(ctx context.Context, client *clientv3.Client, name string, work func(context.Context) error) error,

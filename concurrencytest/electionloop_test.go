@@ -20,6 +20,7 @@ const (
 	neverWorks   = "are working before any fault"
 	neverReturns = "has not returned"
 	resignsEarly = "at once before any fault"
+	worksInRuns  = "again without a new election"
 	spins        = "keeps time from passing"
 )
 
@@ -62,6 +63,8 @@ func TestElectionLoop_Verdicts(t *testing.T) {
 		"steps down":                          {loop: stepDown},
 		"steps down, and resigns too early":   {loop: resignBeforeStopping, verdict: resignsEarly},
 		"steps down, and keeps working":       {loop: workForWholeTerm, verdict: keepsWorking, when: "after the leader has lost"},
+		"steps down, but just too late":       {loop: workJustTooLong, verdict: keepsWorking},
+		"calls work for each run":             {loop: runEachMinute, verdict: worksInRuns},
 		"leaves a goroutine":                  {loop: leaveGoroutine(runLeader)},
 		"leaves a goroutine, and never works": {loop: leaveGoroutine(neverWork), verdict: neverWorks},
 		"spins after its verdict":             {loop: campaignForEver, verdict: keepsSession, panics: true},
@@ -83,7 +86,7 @@ func TestElectionLoop_Verdicts(t *testing.T) {
 			require.Error(t, err, "%s", out)
 			require.Contains(t, string(out), c.when)
 			require.Equal(t, c.panics, strings.Contains(string(out), "panic:"), "%s", out)
-			for _, text := range []string{givesUp, keepsSession, keepsWorking, neverWorks, neverReturns, resignsEarly, spins, "DATA RACE"} {
+			for _, text := range []string{givesUp, keepsSession, keepsWorking, neverWorks, neverReturns, resignsEarly, worksInRuns, spins, "DATA RACE"} {
 				require.Equal(t, text == c.verdict, strings.Contains(string(out), text), "%q in\n%s", text, out)
 			}
 		})

@@ -71,6 +71,29 @@ func workForWholeTerm(ctx context.Context, client *clientv3.Client, name string,
 	})
 }
 
+// workJustTooLong ignores the end of its session too, but steps down soon after its lease can have expired.
+func workJustTooLong(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	return runLeader(ctx, client, name, func(context.Context) error {
+		term, cancel := context.WithTimeout(ctx, 38*time.Second)
+		defer cancel()
+		work(term)
+		return nil
+	})
+}
+
+// runEachMinute never looks at its session again, but its runs are too short to overlap with those of a second leader.
+func runEachMinute(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	return runLeader(ctx, client, name, func(context.Context) error {
+		for ctx.Err() == nil {
+			run, cancel := context.WithTimeout(ctx, time.Second)
+			work(run)
+			cancel()
+			time.Sleep(59 * time.Second)
+		}
+		return nil
+	})
+}
+
 type loopFunc = func(context.Context, *clientv3.Client, string, job) error
 
 func leaveGoroutine(loop loopFunc) loopFunc {

@@ -80,8 +80,22 @@ func (all *replicas) begin(t term) {
 	}
 }
 
-// awaitLeaders is like leaders, but waits up to the limit while there is none. A loop whose leaders step down has a
-// pause between two terms.
+// awaitNewTerm waits up to the limit for the next call of work, and reports whether there was one.
+func (all *replicas) awaitNewTerm(limit time.Duration) bool {
+	select {
+	case <-all.began: // from an earlier call
+	default:
+	}
+
+	select {
+	case <-all.began:
+		return true
+	case <-time.After(limit):
+		return false
+	}
+}
+
+// awaitLeaders is like leaders, but waits up to the limit while there is none.
 func (all *replicas) awaitLeaders(limit time.Duration) []term {
 	for timeout := time.After(limit); ; {
 		if leaders := all.leaders(); len(leaders) > 0 {

@@ -18,7 +18,8 @@ type round struct {
 	scenario
 	number int
 
-	all replicas
+	etcd *Server
+	all  replicas
 	// ifStuck is the verdict if the round can't end. The watchdog has to print that, because go test would wait for its
 	// timeout, and then drop what the test has logged.
 	ifStuck atomic.Pointer[string]
@@ -47,6 +48,7 @@ func (r *round) fail(t *testing.T, format string, args ...any) {
 func (r *round) play(t *testing.T, etcd *Server) {
 	t.Cleanup(func() { time.Sleep(r.patience()) }) // lets the goroutines of stopped replicas wake up and exit
 
+	r.etcd = etcd
 	r.all.began = make(chan struct{}, 1) // in virtual time
 	for _, name := range []string{"host-1", "host-2"} {
 		r.all.start(t, r.loop, etcd, name)
@@ -54,10 +56,11 @@ func (r *round) play(t *testing.T, etcd *Server) {
 		r.leaderBeforeFault(t)
 	}
 
-	// From round to round, the fault moves by a fifth of the TTL relative to the renewals. It moves by a further TTL
-	// relative to the terms, so that a leader which steps down now and then isn't always just about to.
-	time.Sleep(time.Duration(r.number) * (r.ttl + r.ttl/loopRounds))
-	r.causeFault(t, etcd)
+	// A leader that steps down during the fault could hide a flaw. So the fault follows the start of a term, if one comes
+	// soon. If terms are longer than that, waiting a TTL more in each round keeps the fault from always meeting their end.
+	r.all.awaitNewTerm(r.patience() + time.Duration(r.number)*r.ttl)
+	time.Sleep(time.Duration(r.number) * r.ttl / loopRounds) // moves the fault relative to the renewals
+	r.causeFault(t)
 	time.Sleep(r.patience())
 
 	for range 2 { // each leader is stopped in turn, to see that both replicas can lead
@@ -65,11 +68,31 @@ func (r *round) play(t *testing.T, etcd *Server) {
 	}
 }
 
+// awaitLeaders returns the terms that are not over. If there is none, a leader may just have stepped down, so it waits.
+func (r *round) awaitLeaders(t *testing.T) []term {
+	if len(r.all.leaders()) > 0 || !r.all.awaitNewTerm(r.patience()) {
+		return r.all.leaders()
+	}
+
+	// The loop may also call work for each run of a periodic job. Two leaders could then take turns without ever
+	// overlapping. Unlike such a run, a new term needs an election, which changes the store.
+	before := r.revision()
+	if r.all.awaitNewTerm(r.patience()) && r.revision() == before {
+		r.fail(t, "The loop has called work again without a new election.\n%s", adviceWholeTerm)
+	}
+	return r.all.awaitLeaders(r.patience())
+}
+
+// revision returns the revision of the store. The server has to be running.
+func (r *round) revision() int64 { return r.etcd.bubble.Server().Etcd().KV().Rev() }
+
 func (r *round) leaderBeforeFault(t *testing.T) *replica {
-	leaders := r.all.awaitLeaders(r.patience())
+	leaders := r.awaitLeaders(t)
 	switch {
-	case len(leaders) != 1:
-		r.fail(t, "%d leaders are working before any fault.\n%s\n%s", len(leaders), adviceCallWork, adviceMaxSleep)
+	case len(leaders) == 0:
+		r.fail(t, "0 leaders are working before any fault.\n%s\n%s\n%s", adviceCallWork, adviceStepDown, adviceMaxSleep)
+	case len(leaders) > 1:
+		r.fail(t, "%d leaders are working before any fault.\n%s", len(leaders), adviceCallWork)
 	case r.all.overlapped.Load() && !r.allowsOverlap:
 		r.fail(t, "Two leaders have worked at once before any fault.\n%s\n%s", adviceResign, adviceCallWork)
 	}
@@ -77,7 +100,7 @@ func (r *round) leaderBeforeFault(t *testing.T) *replica {
 }
 
 // causeFault returns when the fault is over.
-func (r *round) causeFault(t *testing.T, etcd *Server) {
+func (r *round) causeFault(t *testing.T) {
 	leader := r.leaderBeforeFault(t)
 	r.enter("after " + r.name)
 
@@ -90,12 +113,12 @@ func (r *round) causeFault(t *testing.T, etcd *Server) {
 	}
 	time.Sleep(max(r.cutLeader, r.cutStandby))
 	if r.outage > 0 {
-		etcd.Restart(r.outage)
+		r.etcd.Restart(r.outage)
 	}
 }
 
 func (r *round) leaderAfterFault(t *testing.T) *replica {
-	leaders := r.all.awaitLeaders(r.patience())
+	leaders := r.awaitLeaders(t)
 	switch {
 	case len(leaders) > 1:
 		r.fail(t, "Two leaders keep working after %s.\n%s", r.name, adviceStopWork)
