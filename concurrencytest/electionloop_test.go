@@ -62,8 +62,8 @@ func TestElectionLoop_Verdicts(t *testing.T) {
 
 		"steps down":                          {loop: stepDown},
 		"steps down, and resigns too early":   {loop: resignBeforeStopping, verdict: resignsEarly},
-		"steps down, and keeps working":       {loop: workForWholeTerm, verdict: keepsWorking, when: "after the leader has lost"},
-		"steps down, but just too late":       {loop: workJustTooLong, verdict: keepsWorking},
+		"steps down, and keeps working":       {loop: workFor(4 * time.Minute), verdict: keepsWorking, when: "after the leader has lost"},
+		"steps down, but just too late":       {loop: workFor(38 * time.Second), verdict: keepsWorking},
 		"calls work for each run":             {loop: runEachMinute, verdict: worksInRuns},
 		"leaves a goroutine":                  {loop: leaveGoroutine(runLeader)},
 		"leaves a goroutine, and never works": {loop: leaveGoroutine(neverWork), verdict: neverWorks},

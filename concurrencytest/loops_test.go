@@ -61,24 +61,16 @@ func resignBeforeStopping(ctx context.Context, client *clientv3.Client, name str
 	})
 }
 
-// workForWholeTerm ignores the end of its session. Its terms are so long that host-2 leads when the faults begin.
-func workForWholeTerm(ctx context.Context, client *clientv3.Client, name string, work job) error {
-	return runLeader(ctx, client, name, func(context.Context) error {
-		term, cancel := context.WithTimeout(ctx, 4*time.Minute)
-		defer cancel()
-		work(term)
-		return nil
-	})
-}
-
-// workJustTooLong ignores the end of its session too, but steps down soon after its lease can have expired.
-func workJustTooLong(ctx context.Context, client *clientv3.Client, name string, work job) error {
-	return runLeader(ctx, client, name, func(context.Context) error {
-		term, cancel := context.WithTimeout(ctx, 38*time.Second)
-		defer cancel()
-		work(term)
-		return nil
-	})
+// workFor returns a loop that steps down after each term of that length, and ignores the end of its session until then.
+func workFor(length time.Duration) loopFunc {
+	return func(ctx context.Context, client *clientv3.Client, name string, work job) error {
+		return runLeader(ctx, client, name, func(context.Context) error {
+			term, cancel := context.WithTimeout(ctx, length)
+			defer cancel()
+			work(term)
+			return nil
+		})
+	}
 }
 
 // runEachMinute never looks at its session again, but its runs are too short to overlap with those of a second leader.
