@@ -20,7 +20,6 @@ const (
 	neverWorks   = "are working before any fault"
 	neverReturns = "has not returned"
 	resignsEarly = "at once before any fault"
-	worksInRuns  = "again without a new election"
 	spins        = "keeps time from passing"
 )
 
@@ -64,7 +63,8 @@ func TestElectionLoop_Verdicts(t *testing.T) {
 		"steps down, and resigns too early":   {loop: resignBeforeStopping, verdict: resignsEarly},
 		"steps down, and keeps working":       {loop: workFor(4 * time.Minute), verdict: keepsWorking, when: "after the leader has lost"},
 		"steps down, but just too late":       {loop: workFor(38 * time.Second), verdict: keepsWorking},
-		"calls work for each run":             {loop: runEachMinute, verdict: worksInRuns},
+		"runs a periodic job":                 {loop: runWhileLeading},
+		"runs a periodic job for ever":        {loop: runForEver, verdict: keepsWorking, when: "take turns"},
 		"leaves a goroutine":                  {loop: leaveGoroutine(runLeader)},
 		"leaves a goroutine, and never works": {loop: leaveGoroutine(neverWork), verdict: neverWorks},
 		"spins after its verdict":             {loop: campaignForEver, verdict: keepsSession, panics: true},
@@ -86,7 +86,7 @@ func TestElectionLoop_Verdicts(t *testing.T) {
 			require.Error(t, err, "%s", out)
 			require.Contains(t, string(out), c.when)
 			require.Equal(t, c.panics, strings.Contains(string(out), "panic:"), "%s", out)
-			for _, text := range []string{givesUp, keepsSession, keepsWorking, neverWorks, neverReturns, resignsEarly, worksInRuns, spins, "DATA RACE"} {
+			for _, text := range []string{givesUp, keepsSession, keepsWorking, neverWorks, neverReturns, resignsEarly, spins, "DATA RACE"} {
 				require.Equal(t, text == c.verdict, strings.Contains(string(out), text), "%q in\n%s", text, out)
 			}
 		})

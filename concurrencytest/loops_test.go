@@ -73,17 +73,29 @@ func workFor(length time.Duration) loopFunc {
 	}
 }
 
-// runEachMinute never looks at its session again, but its runs are too short to overlap with those of a second leader.
-func runEachMinute(ctx context.Context, client *clientv3.Client, name string, work job) error {
-	return runLeader(ctx, client, name, func(context.Context) error {
-		for ctx.Err() == nil {
-			run, cancel := context.WithTimeout(ctx, time.Second)
-			work(run)
-			cancel()
-			time.Sleep(59 * time.Second)
+// runEachMinute calls work for a second in each minute, and records each run in etcd. It returns when ctx is done.
+func runEachMinute(ctx context.Context, client *clientv3.Client, work job) error {
+	for ctx.Err() == nil {
+		run, cancel := context.WithTimeout(ctx, time.Second)
+		work(run)
+		cancel()
+		go client.Put(ctx, "last run", "")
+
+		select {
+		case <-time.After(59 * time.Second):
+		case <-ctx.Done():
 		}
-		return nil
-	})
+	}
+	return ctx.Err()
+}
+
+func runWhileLeading(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	return runLeader(ctx, client, name, func(leading context.Context) error { return runEachMinute(leading, client, work) })
+}
+
+// runForEver never looks at its session again, but its runs are too short to overlap with those of a second leader.
+func runForEver(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	return runLeader(ctx, client, name, func(context.Context) error { return runEachMinute(ctx, client, work) })
 }
 
 type loopFunc = func(context.Context, *clientv3.Client, string, job) error

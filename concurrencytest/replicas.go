@@ -17,7 +17,7 @@ type electionLoop = func(ctx context.Context, client *clientv3.Client, name stri
 // replicas runs an election loop as several processes would, and knows which of them are working.
 type replicas struct {
 	started    []*replica
-	began      chan struct{} // has a token if a term has begun since the last one was taken
+	began      chan *replica // has the leader if a term has begun since the last value was taken
 	overlapped atomic.Bool
 
 	mu    sync.Mutex
@@ -75,27 +75,28 @@ func (all *replicas) begin(t term) {
 		all.overlapped.Store(true)
 	}
 	select {
-	case all.began <- struct{}{}:
+	case all.began <- t.replica:
 	default:
 	}
 }
 
-// awaitNewTerm waits up to the limit for the next call of work, and reports whether there was one.
-func (all *replicas) awaitNewTerm(limit time.Duration) bool {
+// awaitNewTerm waits up to the limit for the next call of work, and returns its replica, or nil.
+func (all *replicas) awaitNewTerm(limit time.Duration) *replica {
 	select {
 	case <-all.began: // from an earlier call
 	default:
 	}
 
 	select {
-	case <-all.began:
-		return true
+	case leader := <-all.began:
+		return leader
 	case <-time.After(limit):
-		return false
+		return nil
 	}
 }
 
-// awaitLeaders is like leaders, but waits up to the limit while there is none.
+// awaitLeaders is like leaders, but waits up to the limit while there is none. A loop whose leaders step down has a
+// pause between two terms.
 func (all *replicas) awaitLeaders(limit time.Duration) []term {
 	for timeout := time.After(limit); ; {
 		if leaders := all.leaders(); len(leaders) > 0 {

@@ -2,9 +2,12 @@ package concurrencytest
 
 import (
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"go.etcd.io/etcd/server/v3/storage/mvcc"
 
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
@@ -49,7 +52,7 @@ func (r *round) play(t *testing.T, etcd *Server) {
 	t.Cleanup(func() { time.Sleep(r.patience()) }) // lets the goroutines of stopped replicas wake up and exit
 
 	r.etcd = etcd
-	r.all.began = make(chan struct{}, 1) // in virtual time
+	r.all.began = make(chan *replica, 1) // in virtual time
 	for _, name := range []string{"host-1", "host-2"} {
 		r.all.start(t, r.loop, etcd, name)
 		time.Sleep(r.patience())
@@ -61,33 +64,15 @@ func (r *round) play(t *testing.T, etcd *Server) {
 	r.all.awaitNewTerm(r.patience() + time.Duration(r.number)*r.ttl)
 	time.Sleep(time.Duration(r.number) * r.ttl / loopRounds) // moves the fault relative to the renewals
 	r.causeFault(t)
-	time.Sleep(r.patience())
+	r.awaitRecovery(t)
 
 	for range 2 { // each leader is stopped in turn, to see that both replicas can lead
 		r.stop(t, r.leaderAfterFault(t))
 	}
 }
 
-// awaitLeaders returns the terms that are not over. If there is none, a leader may just have stepped down, so it waits.
-func (r *round) awaitLeaders(t *testing.T) []term {
-	if len(r.all.leaders()) > 0 || !r.all.awaitNewTerm(r.patience()) {
-		return r.all.leaders()
-	}
-
-	// The loop may also call work for each run of a periodic job. Two leaders could then take turns without ever
-	// overlapping. Unlike such a run, a new term needs an election, which changes the store.
-	before := r.revision()
-	if r.all.awaitNewTerm(r.patience()) && r.revision() == before {
-		r.fail(t, "The loop has called work again without a new election.\n%s", adviceWholeTerm)
-	}
-	return r.all.awaitLeaders(r.patience())
-}
-
-// revision returns the revision of the store. The server has to be running.
-func (r *round) revision() int64 { return r.etcd.bubble.Server().Etcd().KV().Rev() }
-
 func (r *round) leaderBeforeFault(t *testing.T) *replica {
-	leaders := r.awaitLeaders(t)
+	leaders := r.all.awaitLeaders(r.patience())
 	switch {
 	case len(leaders) == 0:
 		r.fail(t, "0 leaders are working before any fault.\n%s\n%s\n%s", adviceCallWork, adviceStepDown, adviceMaxSleep)
@@ -117,8 +102,43 @@ func (r *round) causeFault(t *testing.T) {
 	}
 }
 
+// awaitRecovery gives the replicas time to recover from the fault.
+//
+// A loop may call work for each run of a periodic job, so that two leaders never work at the same instant. They show by
+// taking turns although no key of the election has changed.
+func (r *round) awaitRecovery(t *testing.T) {
+	var previous *replica
+	var previousKeys []int64
+	for end := time.Now().Add(r.patience()); time.Now().Before(end); {
+		leader := r.all.awaitNewTerm(time.Until(end))
+		if leader == nil {
+			return
+		}
+
+		keys := r.leasedKeys(t)
+		if previous != nil && leader != previous && slices.Equal(keys, previousKeys) && !r.allowsOverlap {
+			r.fail(t, "Two leaders take turns without an election after %s.\n%s", r.name, adviceStopWork)
+		}
+		previous, previousKeys = leader, keys
+	}
+}
+
+// leasedKeys returns the create revisions of the keys that have a lease. It takes no virtual time.
+func (r *round) leasedKeys(t *testing.T) (created []int64) {
+	all, err := r.etcd.bubble.Server().Etcd().KV().Range(t.Context(), []byte{0}, []byte{}, mvcc.RangeOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, kv := range all.KVs {
+		if kv.Lease != 0 {
+			created = append(created, kv.CreateRevision)
+		}
+	}
+	return created
+}
+
 func (r *round) leaderAfterFault(t *testing.T) *replica {
-	leaders := r.awaitLeaders(t)
+	leaders := r.all.awaitLeaders(r.patience())
 	switch {
 	case len(leaders) > 1:
 		r.fail(t, "Two leaders keep working after %s.\n%s", r.name, adviceStopWork)

@@ -15,8 +15,6 @@ const (
 const (
 	adviceCallWork = "Check that the loop uses the given client, and the same election on all replicas. " +
 		"It has to call work once in each term, and for the whole term."
-	adviceWholeTerm = "Call work once in each term, and for the whole term, even if the real job runs only now and then. " +
-		"Pass it the context that stops all runs of the job, without the timeout of a single run."
 	adviceStepDown     = "A leader that steps down has to resign, unlock, or close its session."
 	adviceRetrySession = "The loop seems to give up when NewSession fails. Retry NewSession without a limit, with a short delay."
 	adviceNewSession   = "The loop seems to exit or keep its old session when Campaign or Lock fails, or when the session ends. " +
