@@ -65,6 +65,8 @@ func TestElectionLoop_Verdicts(t *testing.T) {
 		"steps down, but just too late":       {loop: workFor(38 * time.Second), verdict: keepsWorking},
 		"runs a periodic job":                 {loop: runWhileLeading},
 		"runs a periodic job for ever":        {loop: runForEver, verdict: keepsWorking, when: "take turns"},
+		"may overlap, and runs for ever":      {loop: runForEver, opts: overlap, verdict: keepsWorking, when: "take turns"},
+		"runs once more when it is too late":  {loop: runAfterTheTerm},
 		"leaves a goroutine":                  {loop: leaveGoroutine(runLeader)},
 		"leaves a goroutine, and never works": {loop: leaveGoroutine(neverWork), verdict: neverWorks},
 		"spins after its verdict":             {loop: campaignForEver, verdict: keepsSession, panics: true},

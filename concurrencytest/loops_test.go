@@ -98,6 +98,15 @@ func runForEver(ctx context.Context, client *clientv3.Client, name string, work 
 	return runLeader(ctx, client, name, func(context.Context) error { return runEachMinute(ctx, client, work) })
 }
 
+// runAfterTheTerm is safe, because the context of its last run is done already.
+func runAfterTheTerm(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	return runLeader(ctx, client, name, func(leading context.Context) error {
+		runEachMinute(leading, client, work)
+		time.AfterFunc(30*time.Second, func() { work(leading) })
+		return nil
+	})
+}
+
 type loopFunc = func(context.Context, *clientv3.Client, string, job) error
 
 func leaveGoroutine(loop loopFunc) loopFunc {

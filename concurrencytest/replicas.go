@@ -67,6 +67,10 @@ func (all *replicas) start(t *testing.T, loop electionLoop, etcd *Server, name s
 }
 
 func (all *replicas) begin(t term) {
+	if t.over() { // the work returns at once, as a real job would
+		return
+	}
+
 	all.mu.Lock()
 	all.terms = append(all.terms, t)
 	all.mu.Unlock()

@@ -105,8 +105,13 @@ func (r *round) causeFault(t *testing.T) {
 // awaitRecovery gives the replicas time to recover from the fault.
 //
 // A loop may call work for each run of a periodic job, so that two leaders never work at the same instant. They show by
-// taking turns although no key of the election has changed.
+// taking turns although no key with a lease has come or gone.
 func (r *round) awaitRecovery(t *testing.T) {
+	if r.allowsOverlap { // two leaders may take turns too, but only until they have recovered
+		time.Sleep(r.patience())
+		r.leaderAfterFault(t)
+	}
+
 	var previous *replica
 	var previousKeys []int64
 	for end := time.Now().Add(r.patience()); time.Now().Before(end); {
@@ -116,7 +121,7 @@ func (r *round) awaitRecovery(t *testing.T) {
 		}
 
 		keys := r.leasedKeys(t)
-		if previous != nil && leader != previous && slices.Equal(keys, previousKeys) && !r.allowsOverlap {
+		if previous != nil && leader != previous && slices.Equal(keys, previousKeys) {
 			r.fail(t, "Two leaders take turns without an election after %s.\n%s", r.name, adviceStopWork)
 		}
 		previous, previousKeys = leader, keys
