@@ -8,10 +8,13 @@ import (
 // Some programs detach a context by hand, and forget its Deadline method. Such a context outlives its deadline, which
 // has two effects: gRPC refuses to send each request with it, and [context.WithTimeout] starts no timer on it.
 //
-// Once the deadline has passed, the requests that retry.Call retries are sent without it. The others fail: writes that
-// must not be repeated, and the reads of Leader, LeaderOf and Inspect. While the deadline is still ahead, it looks like
-// any other, and so replaces each later timeout of the package. A call that has begun by then, such as NewSession or
-// Held.Release, may wait until an outage is over.
+// [WithoutPastDeadline] works around both, but only in part:
+//
+//   - retry.Call uses it, and retry.Read and retry.Write don't. So with a deadline that has passed, writes that must not
+//     be repeated fail, and so do the reads of Leader, LeaderOf and Inspect.
+//   - While the deadline is still ahead, the context looks like any other. [WithTimeout] then starts no timer for a later
+//     timeout, because it expects the context to end first. So a call that began in time, such as NewSession or
+//     Held.Release, may wait until an outage is over.
 
 // WithoutPastDeadline returns a context that ends with ctx, but has no deadline if that of ctx has passed.
 // An ordinary context ends a moment after its deadline, and a request may still be sent in that moment.

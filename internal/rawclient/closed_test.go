@@ -10,8 +10,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// ClientConn.Close cancels the field ctx, and the client keeps its configuration in cfg. Otherwise a client counts as
-// closed when its Config.Context ends.
+// Closed relies on two private fields: ctx of gRPC's ClientConn, which Close cancels, and cfg of etcd's client. If either
+// is renamed, a client counts as closed as soon as its Config.Context ends.
 func TestClient_IsClosedOnlyByClose(t *testing.T) {
 	ctx, signal := context.WithCancel(t.Context())
 	defer signal()
@@ -25,8 +25,8 @@ func TestClient_IsClosedOnlyByClose(t *testing.T) {
 	require.True(t, c.Closed())
 }
 
-// Requests on a closed connection fail with "the client connection is closing". Otherwise they are retried until their
-// context ends.
+// ConnClosed relies on gRPC's text "the client connection is closing". If gRPC rewords it, requests on a closed connection
+// are retried until their context ends.
 func TestClient_ConnClosed(t *testing.T) {
 	owner, _ := leaderless(t)
 	borrower := v3.NewCtxClient(t.Context())

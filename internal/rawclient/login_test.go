@@ -36,9 +36,9 @@ func serveTokens(t *testing.T) string {
 	})
 }
 
-// The client keeps its token in authTokenBundle, and a call option can turn off retryAuth. Otherwise each request whose
-// token is rejected logs in, and a denial during a login is final. Each new stream logs in too, or else idle streams
-// are kept needlessly.
+// This relies on three details of etcd's client: it keeps its token in the private field authTokenBundle, a call option
+// can turn off its retryAuth, and it logs in for each new stream. If etcd changes the first two, each request whose token is
+// rejected logs in, and a denial during a login is final. If it changes the third, idle streams are kept needlessly.
 func TestWithoutLogin(t *testing.T) {
 	cfg := v3.Config{Endpoints: []string{serveTokens(t)}, Logger: zap.NewNop()}
 	anonymous, err := v3.New(cfg)

@@ -16,8 +16,9 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// gRPC fills in the Peer of a request before it calls OnFinish, as 1.79.3 does and 1.76 doesn't. And the client sends
-// nothing again once the context has ended. Otherwise a commit that a proxy times out may be applied twice.
+// WithoutResend relies on two things: gRPC fills in the Peer of a request before it calls OnFinish, as 1.79.3 does and 1.76
+// doesn't, and etcd's client sends nothing again once the context has ended. If either changes, a commit that a proxy times
+// out may be applied twice.
 func TestWithoutResend(t *testing.T) {
 	for _, code := range []codes.Code{codes.Canceled, codes.DeadlineExceeded} {
 		var requests atomic.Int64

@@ -44,8 +44,8 @@ var subchannels = func() *spy {
 	return s
 }()
 
-// A channel keeps the client's credentials in dopts.copts, and so does the ac of a subchannel. Otherwise the failover
-// options keep no token alive, and a refused login stays refused.
+// gRPC keeps the client's credentials in the private field dopts.copts of a channel, and of the ac of a subchannel. If gRPC
+// renames these, the failover options keep no token alive, and a refused login stays refused.
 func TestToken_IsFoundOnChannelAndSubchannel(t *testing.T) {
 	client, err := v3.New(v3.Config{
 		Endpoints: []string{serveTokens(t)}, Logger: zap.NewNop(), Username: "root", Password: "secret",

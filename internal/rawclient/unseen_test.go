@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/connectivity"
 )
 
-// The client keeps its configuration in cfg. Otherwise the calls of a Mutex are not batched.
+// Unseen reads the private field cfg of etcd's client. If etcd renames it, the calls of a Mutex are not batched.
 func TestClient_Unseen(t *testing.T) {
 	address := serve(t, nil)
 	plain, err := v3.New(v3.Config{Endpoints: []string{address}, Logger: zap.NewNop()})

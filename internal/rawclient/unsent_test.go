@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// The text of gRPC's error identifies a request that it has refused to send. Otherwise the request is retried, or its
-// outcome counts as unknown.
+// RefusedToSend recognizes a request that gRPC has refused to send by the text of the error. If gRPC rewords that, the
+// request is retried, or its outcome counts as unknown.
 func TestRefusedToSend_InvalidRequest(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
