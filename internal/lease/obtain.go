@@ -22,10 +22,11 @@ type leaseStatus struct {
 	fromDouble bool // see [testDouble]
 }
 
-// grant requests a new lease with the TTL in seconds.
+// grant requests a new lease with the TTL in seconds. As with a renewal, the expiry counts from when the request was sent;
+// see [clock].
 func (l *Lease) grant(ctx context.Context, ttl int64, caller *retry.Caller) (got leaseStatus, err error) {
-	// The server chooses the ID. If all retries asked for the same one, a delayed request could revive
-	// the lease after it was revoked. The leases of the other requests have no keys, and expire.
+	// The server chooses the ID, so each retry or hedge may create another lease. The unused ones have no keys, and expire.
+	// If all requests asked for the same ID, a delayed one could revive the lease after it was revoked.
 	send := func(ctx context.Context) (leaseStatus, error) {
 		sent := time.Now()
 		resp, err := l.shared.Conn.Lease().Grant(ctx, ttl)
@@ -44,7 +45,7 @@ func (l *Lease) grant(ctx context.Context, ttl int64, caller *retry.Caller) (got
 		got, err = retry.Read(ctx, l.shared.Conn, send)
 	}
 	l.id = got.id
-	if err == nil && ctx.Err() != nil {
+	if err == nil && ctx.Err() != nil { // the lease has come too late for the caller
 		l.revokeUnused()
 		err = ctx.Err()
 	}
@@ -99,7 +100,7 @@ func (l *Lease) timeToLive(ctx context.Context) (leaseStatus, error) {
 	}
 	ttl, left := seconds(cmp.Or(resp.GrantedTTL, resp.TTL)), seconds(resp.TTL) // a test double may report only one
 	switch {
-	case left < 0:
+	case left < 0: // etcd reports a lease that it doesn't have with a TTL of -1
 		return leaseStatus{}, rpctypes.ErrLeaseNotFound
 	case left > ttl:
 		// A member that is losing the leadership may report 292 years. Only a renewal tells how long it is.

@@ -78,6 +78,9 @@ var errConflict = errors.New("conflict")
 type abort struct{}
 
 // run runs the function. It returns nil if the attempt can be committed.
+//
+// The methods of STM return no errors, so a read that fails leaves the function by a panic; see [Attempt.fail]. run recovers
+// that panic, and returns the error.
 func (a *Attempt) run(apply func(*Attempt) error) (err error) {
 	a.reads = newCache()
 	defer func() {

@@ -85,6 +85,9 @@ type Report struct {
 }
 
 // Run runs apply until an attempt commits, and returns the response to the commit.
+//
+// It runs apply again only if the attempt has certainly written nothing: after a conflict, or after Retry. Any other error
+// ends the transaction, in particular ErrCommitUnknown; see [Attempt.send].
 func Run(client *v3.Client, apply func(*Attempt) error, o Options) (*v3.TxnResponse, error) {
 	deadline, _ := o.Ctx.Deadline()
 	contender := &contender{Contention: o.Contention, scope: contexts.ScopeOf(o.Ctx), deadline: deadline}
@@ -99,7 +102,7 @@ func Run(client *v3.Client, apply func(*Attempt) error, o Options) (*v3.TxnRespo
 		}
 
 		err := a.run(apply)
-		if a.declined(err) {
+		if a.declined(err) { // so don't keep the client's other transactions waiting for their turn
 			contender.withdraw()
 		}
 		var resp *v3.TxnResponse
@@ -108,8 +111,8 @@ func Run(client *v3.Client, apply func(*Attempt) error, o Options) (*v3.TxnRespo
 		}
 
 		switch err = a.finish(err); err {
-		case errConflict:
-		case errRetry:
+		case errConflict: // run again at once
+		case errRetry: // run again when something that the attempt has read has changed
 			if err = a.wait(); err != nil {
 				return nil, err
 			}
@@ -127,6 +130,7 @@ func (a *Attempt) finish(err error) error {
 	a.report.Number, a.report.Err = a.attempts, err
 	a.report.Paused += a.blocked
 	a.blocked = 0
+
 	last := false
 	switch err {
 	case errConflict:
@@ -165,7 +169,7 @@ func (a *Attempt) tooManyConflicts() error {
 // it has read, because the response does not have their values.
 func (a *Attempt) conflictKeys() (keys []string) {
 	switch {
-	case a.revisionLost != nil:
+	case a.revisionLost != nil: // a compaction or a restore is to blame, and no key
 		return nil
 	case a.header == nil:
 		for _, s := range a.reads.spans.all() {
