@@ -55,8 +55,8 @@ func callOf(ctx context.Context) *call {
 	return c
 }
 
-// isWait reports whether the call is one of the [waits]. The login of such a stream has its context too.
-func (c *call) isWait() bool { return c.isStream && contexts.WatchCount(c.ctx) != nil }
+// isOwnWatch reports whether the call is one of the [ownWatches]. The login of such a stream has its context too.
+func (c *call) isOwnWatch() bool { return c.isStream && contexts.WatchCount(c.ctx) != nil }
 
 // route returns the stay for a call, and has the call broken off with its group unless detach is called first.
 func (s *selector) route(c *call) (st *stay, detach func() bool) {
@@ -72,9 +72,9 @@ func (s *selector) route(c *call) (st *stay, detach func() bool) {
 	brokenOff := s.groupOf(c).join() // first, or a call could go to the old member and miss the move
 	st = s.current.Load()
 	detach = context.AfterFunc(brokenOff, func() {
-		if c.isWait() {
+		if c.isOwnWatch() {
 			watchCount := contexts.WatchCount(c.ctx)
-			s.waits.moved.Add(int64(watchCount()))
+			s.ownWatches.moved.Add(int64(watchCount()))
 		}
 		c.cancel(errBrokenOff)
 	})
@@ -84,8 +84,8 @@ func (s *selector) route(c *call) (st *stay, detach func() bool) {
 
 func (s *selector) groupOf(c *call) *group {
 	switch {
-	case c.isWait():
-		return &s.waits.streams
+	case c.isOwnWatch():
+		return &s.ownWatches.streams
 	case c.isStream:
 		return &s.inFlight.streams
 	case c.isLogin && time.Now().Before(s.current.Load().burstUntil):

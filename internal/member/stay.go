@@ -22,9 +22,9 @@ const (
 
 // A stay is the time during which the client uses one member. It collects what speaks against the member.
 type stay struct {
-	conn              balancer.SubConn
-	settlesWaitsUntil time.Time // the library's own watches are settled too if they begin before this, see [selector.move]
-	burstUntil        time.Time // logins that are sent before this belong to [inFlight.burst]
+	conn                   balancer.SubConn
+	settlesOwnWatchesUntil time.Time // the library's own watches are settled too if they begin before this, see [selector.move]
+	burstUntil             time.Time // logins that are sent before this belong to [inFlight.burst]
 
 	suspected chan struct{}             // has a token if the members are to be compared
 	failure   atomic.Pointer[time.Time] // when the request that failed last was sent

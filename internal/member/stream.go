@@ -44,7 +44,7 @@ func interceptStream(
 
 	// The library's own watches start over in the present, and replace a stream whose token has expired.
 	if contexts.IsRepeatable(ctx) {
-		s.settles = time.Now().Before(r.stay.settlesWaitsUntil)
+		s.settles = time.Now().Before(r.stay.settlesOwnWatchesUntil)
 		return s, nil
 	}
 
@@ -115,7 +115,7 @@ func (s *stream) expect() {
 
 // isUnsupervised reports whether the stream is on a connection that no probe tests.
 func (s *stream) isUnsupervised(r *route) bool {
-	skippedGoAway := r.left() && !s.settles // see [waits]
+	skippedGoAway := r.left() && !s.settles // see [ownWatches]
 	return skippedGoAway || s.call.unsupervised.Load()
 }
 

@@ -169,8 +169,8 @@ func (s *selector) dropWatches(conn balancer.SubConn) {
 	}
 	w.end()
 	for c := range w.calls {
-		if c.isWait() {
-			c.cancel(errBrokenOff) // this starts no loop, because a stay that begins with a GOAWAY settles no waits
+		if c.isOwnWatch() {
+			c.cancel(errBrokenOff) // this starts no loop, because a stay that begins with a GOAWAY settles no [ownWatches]
 			continue
 		}
 		c.unsupervised.Store(true)

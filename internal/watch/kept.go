@@ -19,7 +19,7 @@ type Kept struct {
 	closed bool
 }
 
-// Keep keeps w, whose user knows the state at rev. It stops a watch that is not created yet, because
+// Keep keeps w, whose subscriber knows the state at rev. It stops a watch that is not created yet, because
 // its member may be unresponsive.
 func (k *Kept) Keep(w *Watcher, rev int64) {
 	k.mu.Lock()

@@ -22,14 +22,14 @@ func TestKept(t *testing.T) {
 		name string
 		test func(t *testing.T, k *Kept, created func() *Watcher)
 	}{
-		{"only for its key, and for a user who knows no less", func(t *testing.T, k *Kept, created func() *Watcher) {
+		{"only for its key, and for a subscriber who knows no less", func(t *testing.T, k *Kept, created func() *Watcher) {
 			w := created()
 			require.Nil(t, k.Take("key", 5))
 			k.Keep(w, 5)
 			require.Nil(t, k.Take("other", 5))
 			require.Nil(t, k.Take("key", 4))
 			require.Same(t, w, k.Take("key", 5))
-			require.Nil(t, k.Take("key", 5), "it has a user")
+			require.Nil(t, k.Take("key", 5), "it has a subscriber")
 			w.Stop()
 		}},
 		{"only the latest", func(t *testing.T, k *Kept, created func() *Watcher) {

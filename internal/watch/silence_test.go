@@ -55,7 +55,7 @@ func TestSlowStreamsStay(t *testing.T) {
 	}
 }
 
-// One user misses a change. All watches of its stream move, so that the others miss none.
+// One subscriber misses a change. All watches of its stream move, so that the others miss none.
 func TestWatchesLeaveAStaleMember(t *testing.T) {
 	const failoverTimeout = 3 * time.Second
 	for name, tc := range map[string]struct {
