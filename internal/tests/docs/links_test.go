@@ -4,14 +4,11 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
-
-const root = "../../.."
 
 // TestLinks follows each link from a page to a file of the repository, and to its heading.
 func TestLinks(t *testing.T) {
@@ -42,15 +39,4 @@ func allPages(t *testing.T) (all []string) {
 		all = append(all, pages...)
 	}
 	return all
-}
-
-// anchors returns the names that GitHub gives to the headings of a page.
-func anchors(t *testing.T, page string) (names []string) {
-	text, err := os.ReadFile(page)
-	require.NoError(t, err)
-	for _, heading := range regexp.MustCompile(`(?m)^#+ (.*)`).FindAllStringSubmatch(string(text), -1) {
-		name := regexp.MustCompile(`[^\w -]`).ReplaceAllString(strings.ToLower(heading[1]), "")
-		names = append(names, strings.ReplaceAll(name, " ", "-"))
-	}
-	return names
 }

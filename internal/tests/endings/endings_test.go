@@ -51,9 +51,9 @@ func TestEndings(t *testing.T) {
 		t.Errorf("%s. %d rows, such as\n%v", fault, len(broken), shortest)
 	}
 	for _, l := range accepted {
-		t.Logf("%d rows accepted by %s: %s", v.needed[l], l.page, l.statement)
+		t.Logf("%d rows accepted by %s: %s", v.needed[l], l.see, l.name)
 		if *all && *pattern == "" && v.needed[l] == 0 {
-			t.Errorf("No row needs the limit %q of %s.", l.statement, l.page)
+			t.Errorf("No row needs the limit %q of %s.", l.name, l.see)
 		}
 	}
 }

@@ -44,7 +44,7 @@ func TestInstall(t *testing.T) {
 
 	m := newMachine(t)
 	sections := []string{"From a checkout", "From a Git server", "From a module proxy"}
-	if !strings.Contains(readPage(t, root, "docs/install.md"), "is a placeholder") {
+	if strings.Contains(readPage(t, root, "docs/install.md"), "\n## With go get\n") { // the module has its final path
 		// The folder of modules stands in for the public proxy in all later steps.
 		sections = []string{"From a checkout", "From a module proxy", "With go get"}
 	}

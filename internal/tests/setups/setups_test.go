@@ -87,7 +87,7 @@ func (s setup) compare(srv *server) {
 					continue
 				}
 				seen[i] = true
-				t.Logf("accepted by %s: %s: %s: %s: %s", kinds[i].page, v.name, p.name, d.what, d.detail)
+				t.Logf("accepted by %s: %s: %s: %s: %s", kinds[i].see, v.name, p.name, d.what, d.detail)
 			}
 		}
 	}
@@ -99,6 +99,6 @@ func (s setup) compare(srv *server) {
 		assert.Empty(t, upstreamFailures, "the row says that everything works with upstream's package")
 	}
 	for i, a := range kinds {
-		assert.True(t, seen[i] || a.optional, "an accepted difference no longer occurs: %s", a.statement)
+		assert.True(t, seen[i] || a.optional, "an accepted difference no longer occurs: %s", a.name)
 	}
 }
