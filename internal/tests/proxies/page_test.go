@@ -26,10 +26,10 @@ func documented(t *testing.T, pattern string) string {
 	return matches[0][1]
 }
 
-// documentedTTL returns the least TTL that the page allows behind one address, in seconds.
+// documentedTTL returns the least TTL that the page allows behind one address, in seconds: the only one in bold.
 func documentedTTL(t *testing.T) int {
 	t.Helper()
-	ttl, err := strconv.Atoi(documented(t, `TTL of at least (\d+) s`))
+	ttl, err := strconv.Atoi(documented(t, `\*\*[^*\n]*TTL[^*\n]*?(\d+) s[^*\n]*\*\*`))
 	require.NoError(t, err)
 	return ttl
 }
