@@ -13,7 +13,7 @@ func WithStatus(status *LeaderStatus) LeaderOption {
 	if status == nil {
 		panic("concurrency: WithStatus: nil status")
 	}
-	return func(o *sessionOptions) { o.status = &status.core }
+	return leaderOption("WithStatus", func(o *leaderOptions) { o.status = &status.core })
 }
 
 // Leading reports whether the leader's work is running and its context is not canceled. You still need
