@@ -13,7 +13,8 @@ import (
 	"example.com/etcd/concurrency/internal/rawclient"
 )
 
-// errBrokenOff looks like a lost connection, after which the library and etcd's client send again.
+// errBrokenOff is the error of a call that this package has broken off (canceled) so that it is sent again. It has the
+// status of a lost connection, which both the library and etcd's client retry.
 var errBrokenOff = status.Error(codes.Unavailable, "concurrency: broken off after a change of the member or of etcd's leader")
 
 // A call is a request or a stream that may be broken off. An interceptor puts it into the context, where
@@ -33,32 +34,34 @@ type call struct {
 type route struct {
 	selector *selector
 	stay     *stay
-	detach   func() bool // keeps the call from being broken off with its group, unless that has begun
-	token    string      // with which a stream is opened
+	detach   func() bool // keeps the call from being broken off with its group; returns false if it is too late
+	token    string      // the client's auth token when the stream was opened; empty for a request
 }
 
-// left reports whether the client has moved since.
+// left reports whether the [stay] in which the call was sent is over.
 func (r *route) left() bool { return r.stay != r.selector.current.Load() }
 
 type callKey struct{}
 
-// newCall returns a call that is to be sent with its ctx, and canceled when it is over.
+// newCall returns a new call. The caller sends it with the call's ctx, and calls its cancel when it is over.
 func newCall(ctx context.Context, isStream bool) *call {
 	c := &call{isStream: isStream}
 	c.ctx, c.cancel = context.WithCancelCause(context.WithValue(ctx, callKey{}, c))
 	return c
 }
 
-// callOf returns nil if what is sent with ctx must not be broken off.
+// callOf returns the call in ctx. It returns nil if there is none, which means that the request must not be broken off.
 func callOf(ctx context.Context) *call {
 	c, _ := ctx.Value(callKey{}).(*call)
 	return c
 }
 
-// isOwnWatch reports whether the call is one of the [ownWatches]. The login of such a stream has its context too.
+// isOwnWatch reports whether the call is a stream of the [ownWatches]. The context alone doesn't show that, because the
+// login for such a stream is sent with the stream's context.
 func (c *call) isOwnWatch() bool { return c.isStream && contexts.WatchCount(c.ctx) != nil }
 
-// route returns the stay for a call, and has the call broken off with its group unless detach is called first.
+// route returns the current stay, to whose member the call is to be sent. It also adds the call to its [group], with which
+// the call is broken off unless detach is called first. c is nil for a call that must not be broken off.
 func (s *selector) route(c *call) (st *stay, detach func() bool) {
 	if c == nil {
 		return s.current.Load(), func() bool { return false }
@@ -69,7 +72,7 @@ func (s *selector) route(c *call) (st *stay, detach func() bool) {
 		token = rawclient.Token(s.current.Load().conn)
 	}
 
-	brokenOff := s.groupOf(c).join() // first, or a call could go to the old member and miss the move
+	brokenOff := s.groupOf(c).join() // before the stay is read, or a concurrent move could leave the call on the old member
 	st = s.current.Load()
 	detach = context.AfterFunc(brokenOff, func() {
 		if c.isOwnWatch() {

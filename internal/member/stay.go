@@ -20,13 +20,13 @@ const (
 	minStalled = time.Second
 )
 
-// A stay is the time during which the client uses one member. It collects what speaks against the member.
+// A stay is the time during which the client uses one member. It records the member's latency and failures.
 type stay struct {
 	conn                   balancer.SubConn
-	settlesOwnWatchesUntil time.Time // the library's own watches are settled too if they begin before this, see [selector.move]
+	settlesOwnWatchesUntil time.Time // streams of the [ownWatches] that begin before this are [settled], see [selector.move]
 	burstUntil             time.Time // logins that are sent before this belong to [inFlight.burst]
 
-	suspected chan struct{}             // has a token if the members are to be compared
+	suspected chan struct{}             // signaled when the selector is to compare the members
 	failure   atomic.Pointer[time.Time] // when the request that failed last was sent
 	slowUntil atomic.Pointer[time.Time] // when the last slow probe ended
 	memberID  atomic.Uint64             // 0 before the first response
@@ -44,7 +44,7 @@ func (st *stay) overdueAfter() time.Duration {
 
 func (st *stay) stalledAfter() time.Duration { return minStalled + 4*time.Duration(st.usual.Load()) }
 
-// suspect has the members compared.
+// suspect asks [selector.supervise] to probe the members, and to move if another one is much quicker.
 func (st *stay) suspect() {
 	select {
 	case st.suspected <- struct{}{}:
@@ -52,8 +52,8 @@ func (st *stay) suspect() {
 	}
 }
 
-// failed is suspect for a request that has failed or stalled, which counts against the member even if it
-// answers probes. An election among the servers is not its fault.
+// failed records that a request has failed or stalled, and calls suspect. The failure counts against the member even if
+// the member answers probes, unless err is due to an election among the servers, which is not the member's fault.
 func (st *stay) failed(err error, sent time.Time) {
 	if err = rpctypes.Error(err); !errors.Is(err, rpctypes.ErrNoLeader) && !errors.Is(err, rpctypes.ErrLeaderChanged) {
 		st.failure.Store(&sent)
@@ -61,8 +61,8 @@ func (st *stay) failed(err error, sent time.Time) {
 	st.suspect()
 }
 
-// isToBlame reports whether a value of st.failure counts against the member. A slow probe explains the failures
-// of requests that were sent before its end.
+// isToBlame reports whether a value of st.failure counts against the member. It doesn't if the request was sent before the
+// last slow probe ended, because whatever delayed the probe explains the failure too.
 func (st *stay) isToBlame(failure *time.Time) bool {
 	if failure == nil {
 		return false
@@ -81,22 +81,22 @@ type pending struct {
 	stay             *stay
 	sent             time.Time
 	overdue, stalled *time.Timer // stalled may be nil
-	impatient        *time.Timer // nil without patience
+	impatient        *time.Timer // ends the stay's patience; nil if there is little or none
 }
 
-// expect times the response to a request that is being sent. Unless a healthy member would respond promptly,
-// it may be overdue, but lateness is no failure.
+// expect starts the timers for the response to a request that is being sent. If the response is overdue, the member is
+// suspected. promptly says that a healthy member would respond soon. Only then does a stalled request count as a failure.
 func (st *stay) expect(promptly bool) *pending {
 	p := &pending{stay: st, sent: time.Now(), overdue: time.AfterFunc(st.overdueAfter(), st.suspect)}
 	if promptly {
 		p.stalled = time.AfterFunc(st.stalledAfter(), func() {
-			if time.Since(p.sent) > st.stalledAfter()/2 { // or else all responses have become slow meanwhile
+			if time.Since(p.sent) > st.stalledAfter()/2 { // otherwise the usual latency has grown since the timer was set
 				st.failed(retry.ErrNoAnswer, p.sent)
 			}
 		})
 	}
 	if patience := st.patience.get(); patience > minOverdue {
-		// Somewhat early, because a late renewal leaves its session little time for the move.
+		// The patience ends before it has fully passed, because a late renewal leaves its session little time for the move.
 		p.impatient = time.AfterFunc(patience*3/4, st.patience.end)
 	}
 	return p
@@ -126,13 +126,13 @@ func (p *pending) end(err error) {
 
 	code := status.Code(err)
 	if gaveUp := code == codes.Canceled || code == codes.DeadlineExceeded; !gaveUp {
-		st.patience.noteResponse(time.Since(p.sent)) // even if it is a refusal
+		st.patience.noteResponse(time.Since(p.sent)) // even an error shows how quickly the member responds
 	}
 
 	switch {
 	case err == nil:
 		st.usual.Store((7*st.usual.Load() + int64(time.Since(p.sent))) / 8)
-	case code == codes.DeadlineExceeded && (!overdue || p.stalled == nil), // the caller may have left it too little time
+	case code == codes.DeadlineExceeded && (!overdue || p.stalled == nil), // the caller's deadline may have been too short
 		p.stalled == nil && overdue && memberAtFault(err): // the server's own timeout may be too short for a lengthy request
 		st.suspect()
 	case memberAtFault(err):

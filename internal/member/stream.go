@@ -14,7 +14,8 @@ import (
 
 const watchMethod = "/etcdserverpb.Watch/Watch"
 
-// abandonAfter is the least time that a new watch gets for its response on a stream whose member can't be probed.
+// abandonAfter is the least time that a new watch may wait for its response on a connection that accepts no probes. If
+// there is no response, the stream is broken off.
 const abandonAfter = 5 * time.Second
 
 // resumable reports whether the method is a stream that its users open again after a lost connection.
@@ -26,7 +27,7 @@ func resumable(method string) bool {
 func interceptStream(
 	ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
-	if !resumable(method) { // such as that of GetStream, which takes as long as its reader needs
+	if !resumable(method) { // for example the stream of GetStream, which lasts as long as its reader needs
 		return open(context.WithValue(ctx, lengthyKey{}, true), desc, cc, method, opts...)
 	}
 	c := newCall(ctx, true)
@@ -42,7 +43,8 @@ func interceptStream(
 		return s, nil
 	}
 
-	// The library's own watches start over in the present, and replace a stream whose token has expired.
+	// The library's own watches resume at the current revision, so they normally need not be settled. The library also
+	// replaces a stream whose token has expired, so they don't need keepToken.
 	if contexts.IsRepeatable(ctx) {
 		s.settles = time.Now().Before(r.stay.settlesOwnWatchesUntil)
 		return s, nil
@@ -55,21 +57,21 @@ func interceptStream(
 	return s, nil
 }
 
-// A stream times the responses to its messages. Renewals are all that an idle holder or waiter sends, so
-// they have to reveal a bad member.
+// A stream wraps a gRPC stream of watches or renewals, and times the responses to its messages. An idle holder or waiter
+// sends nothing but renewals, so only their latency can reveal a bad member.
 type stream struct {
 	grpc.ClientStream
 	call    *call
-	settles bool // the stream is settled by its first response, see watches.go
+	settles bool // from its first response on, the stream stays on its member when the client moves, see watches.go
 
 	mu       sync.Mutex  // guards the fields below
 	answered bool        // there has been a response
-	pending  *pending    // for the first message since the last response
-	abandon  *time.Timer // likewise, if the call is unsupervised
+	pending  *pending    // times the first message that was sent since the last response
+	abandon  *time.Timer // breaks the stream off if that message gets no response; set only if isUnsupervised
 }
 
 func (s *stream) SendMsg(m any) error {
-	if watch, ok := m.(*pb.WatchRequest); !ok || watch.GetCreateRequest() != nil { // the others may get no response
+	if watch, ok := m.(*pb.WatchRequest); !ok || watch.GetCreateRequest() != nil { // other watch requests may get no response
 		s.expect()
 	}
 	err := s.ClientStream.SendMsg(m)
@@ -98,7 +100,8 @@ func (s *stream) expect() {
 	switch {
 	case r == nil: // an interceptor serves the stream, or the program has replaced the balancer
 	case s.isUnsupervised(r) && s.abandon == nil:
-		// On a slow server, another stream would be no quicker, and its waiters would all read again.
+		// The timeout grows with the latency. If the server is merely slow, a new stream would be no quicker, and would
+		// make all waiters read their keys again.
 		usual := max(r.stay.usual.Load(), r.selector.current.Load().usual.Load())
 		patience := max(abandonAfter, 4*time.Duration(usual))
 		s.abandon = time.AfterFunc(patience, func() { s.call.cancel(errBrokenOff) })
@@ -109,13 +112,14 @@ func (s *stream) expect() {
 		if st.conn != r.stay.conn {
 			st = r.stay
 		}
-		s.pending = st.expect(!s.answered) // etcd's gRPC proxy holds back all responses for a lease but the first
+		// Only the first response has to be prompt, because etcd's gRPC proxy holds back the later responses for a lease.
+		s.pending = st.expect(!s.answered)
 	}
 }
 
 // isUnsupervised reports whether the stream is on a connection that no probe tests.
 func (s *stream) isUnsupervised(r *route) bool {
-	skippedGoAway := r.left() && !s.settles // see [ownWatches]
+	skippedGoAway := r.left() && !s.settles // it has stayed on the old connection after a GOAWAY, see [ownWatches]
 	return skippedGoAway || s.call.unsupervised.Load()
 }
 
@@ -124,7 +128,7 @@ func (s *stream) received(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.pending != nil {
-		s.pending.stop() // streams don't wait for Raft, so a quick response says nothing about an overload
+		s.pending.stop() // not end: streams don't wait for Raft, so a quick response says nothing about an overload
 	}
 	if s.abandon != nil {
 		s.abandon.Stop()
@@ -138,7 +142,7 @@ func (s *stream) received(err error) {
 			r.selector.settle(s.call, r)
 		}
 	case !memberAtFault(err):
-	case s.answered: // a gateway may end streams after a while
+	case s.answered: // not a failure of the member, because a gateway may end a working stream after a while
 		r.stay.suspect()
 	default:
 		r.stay.failed(err, time.Now())

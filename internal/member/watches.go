@@ -10,32 +10,35 @@ import (
 	"example.com/etcd/concurrency/internal/retry"
 )
 
-// etcd's client resumes a watch at its last event. If that is compacted, the watch ends. If not, the new member
-// reads all history since then, and stalls meanwhile. So a watch that a member has begun to serve is settled
-// there: it stays behind when the client moves, and follows only if that member remains bad.
+// When a stream breaks, etcd's client resumes each watch at the revision of its last event. If that revision is compacted,
+// the watch ends. Otherwise the new member reads all history since that revision, and stalls meanwhile. So once a member
+// has responded on a stream of watches, the stream is "settled" on that member: it stays behind when the client moves, and
+// is broken off only if the member remains bad.
 
 const (
-	// checkEvery is the pause between two comparisons of a member that has only settled watches left.
+	// checkEvery is the pause between two checks of a member with settled watches, in awaitGood and awaitBad.
 	checkEvery = 2 * time.Second
-	// Settled watches move when their member has lost maxLosses comparisons in a row, which are recheckAfter
-	// apart. That takes about five seconds.
+	// Settled watches move when their member has been much slower than the member in use in maxLosses checks in a row.
+	// Those checks are recheckAfter apart, so with their probes they take about five seconds.
 	maxLosses, recheckAfter = 12, 300 * time.Millisecond
-	// A member that takes watches over may stall while it reads their history, and so would the next one. So they
-	// don't move again until it has answered promptly for catchUpBegins, or until catchUpLasts has passed.
+	// A member to which watches have moved may stall while it reads their history. That is no reason to move them again,
+	// because the next member would stall too. So they stay until the member has answered probes promptly for the duration
+	// catchUpBegins, but at most for catchUpLasts.
 	catchUpBegins, catchUpLasts = 10 * time.Second, 5 * time.Minute
 )
 
-// settled are the streams of watches that are settled on one connection.
+// settled has the streams of watches that stay on one connection when the client moves to another member.
 type settled struct {
 	calls      map[*call]struct{}
-	ctx        context.Context // ends when there are none left
+	ctx        context.Context // ends when calls is empty, or the connection is dropped
 	end        context.CancelFunc
 	catchingUp context.Context    // ends when the member has caught up; nil if no watches have moved to it
-	stopChecks context.CancelFunc // stops the comparisons of leaveWatches; nil while the client uses the member
+	stopChecks context.CancelFunc // stops the checks that leaveWatches has started; nil while the client uses the member
 	recovered  atomic.Bool        // the member has answered its latest probe in time since the client left it
 }
 
-// moveWatches breaks the streams off, and etcd's client resumes them on the member in use. The caller holds s.mu.
+// moveWatches breaks off the streams of w, and etcd's client resumes their watches on the member in use.
+// The caller holds s.mu.
 func (s *selector) moveWatches(w *settled) {
 	s.watchesMoved = time.Now()
 	for c := range w.calls {
@@ -50,13 +53,13 @@ func (w *settled) endChecks() {
 	}
 }
 
-// settle keeps a stream on its member when the client moves. If watches have just moved, it gives that member time
-// to catch up.
+// settle makes a stream stay on its member when the client moves. If watches have just moved, the member may be reading
+// their history, so settle also starts the probes that end [settled.catchingUp].
 func (s *selector) settle(c *call, r *route) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if r.left() || !r.detach() {
-		return // it is being broken off, or is a wait that has skipped a GOAWAY
+		return // the stream is being broken off, or is one of the ownWatches and has stayed behind after a GOAWAY
 	}
 	w := s.place(c, r.stay.conn)
 	context.AfterFunc(c.ctx, func() { s.unsettle(c) })
@@ -95,8 +98,8 @@ func (s *selector) unsettle(c *call) {
 	}
 }
 
-// leaveWatches is called when the client has moved away from a member. It keeps comparing that member with the
-// one in use, and moves its settled watches and its strays if it remains bad. The caller holds s.mu.
+// leaveWatches starts to check the member that the client has just left, by comparing it with the member in use. If it
+// remains bad, its settled watches move, and so do its strays (see [selector.dropWatches]). The caller holds s.mu.
 func (s *selector) leaveWatches(left *stay) {
 	for c := range s.strays {
 		if c.memberID.Load() == left.memberID.Load() {
@@ -159,9 +162,10 @@ func (s *selector) awaitBad(ctx context.Context, conn balancer.SubConn, recovere
 	}
 }
 
-// dropWatches is called when a connection accepts no more requests, as after a GOAWAY or a change of the endpoints.
-// Its settled streams move if their member is known to be bad. Otherwise they live on as strays: no probe can use their
-// connection, so they move only after the client has left the same member on another one. The caller holds s.mu.
+// dropWatches handles the settled streams of a connection that accepts no more requests, as after a GOAWAY or a change of
+// the endpoints. If their member is known to be bad, the streams are broken off. Otherwise they stay open as "strays".
+// No probe can use a stray's connection, so a stray moves only after the client has used the same member through another
+// connection, and has left it. The caller holds s.mu.
 func (s *selector) dropWatches(conn balancer.SubConn) {
 	w := s.watches[conn]
 	if w.stopChecks != nil && !w.recovered.Load() {
@@ -170,7 +174,8 @@ func (s *selector) dropWatches(conn balancer.SubConn) {
 	w.end()
 	for c := range w.calls {
 		if c.isOwnWatch() {
-			c.cancel(errBrokenOff) // this starts no loop, because a stay that begins with a GOAWAY settles no [ownWatches]
+			// This can't cause one GOAWAY after another, because a stay that begins with a GOAWAY settles no ownWatches.
+			c.cancel(errBrokenOff)
 			continue
 		}
 		c.unsupervised.Store(true)

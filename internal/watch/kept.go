@@ -5,12 +5,12 @@ import (
 	"time"
 )
 
-// keptFor is how long a watch is kept that nobody uses. A session that comes back later saves less than one
-// watch a second, and until then the servers send it every release.
+// keptFor is how long an unused watch is kept. Keeping it longer would save a session less than one creation of a watch
+// per second, and meanwhile the servers would send it an event for every release of the lock.
 const keptFor = time.Second
 
-// Kept keeps the latest watch of a session for its next wait for the same key, because to create a watch
-// takes a round trip. Where few sessions share a lock, each of them waits for the same key every time.
+// Kept keeps the watch that a session has used last, so that the session's next wait for the same key can reuse it. That
+// saves the round trip that creates a watch. Where few sessions share a lock, each of them waits for the same key every time.
 type Kept struct {
 	mu     sync.Mutex // guards the fields below; held while a watch is stopped, which waits for no server
 	watch  *Watcher   // nil: none is kept
@@ -19,8 +19,8 @@ type Kept struct {
 	closed bool
 }
 
-// Keep keeps w, whose subscriber knows the state at rev. It stops a watch that is not created yet, because
-// its member may be unresponsive.
+// Keep keeps w in place of the watch that was kept before. The subscriber of w has seen all changes up to the revision rev.
+// If no server has created w yet, Keep stops it instead, because its member may be unresponsive.
 func (k *Kept) Keep(w *Watcher, rev int64) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -38,8 +38,7 @@ func (k *Kept) Keep(w *Watcher, rev int64) {
 	}
 }
 
-// Take returns the kept watch if it is one of the key and will deliver all events after rev, and nil
-// otherwise.
+// Take removes and returns the kept watch if it watches key and will deliver all events after rev. Otherwise it returns nil.
 func (k *Kept) Take(key string, rev int64) (w *Watcher) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -57,7 +56,7 @@ func (k *Kept) drop() {
 	k.watch = nil
 }
 
-// Close stops the kept watch, and every one that is to be kept later.
+// Close stops the kept watch. From then on, Keep stops each watch that it is given.
 func (k *Kept) Close() {
 	k.mu.Lock()
 	k.closed = true
