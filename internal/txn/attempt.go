@@ -9,7 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// Attempt is one run of the function and the commit that follows. It works on three sets of keys:
+// Attempt is one run of the transaction's function, and the commit that follows. It works on three sets of keys:
 //
 //	known    known before the function runs; not checked by the commit
 //	reads    what the function has read; checked by the commit, unless the isolation level forgoes it
@@ -20,12 +20,12 @@ import (
 type Attempt struct {
 	options Options
 	began   time.Time
-	leasing bool // see uncached
+	leasing bool // client.KV is etcd's leasing KV; see [Attempt.uncached]
 	retryState
 
 	reads   cache
-	ahead   cache            // read ahead of RangeN; like known, but not shared with other transactions
-	queries map[string]query // the intervals that the function has asked for, by their begin
+	ahead   cache            // keys that RangeN has read in advance; like known, but not shared with other transactions
+	queries map[string]query // the intervals that the function has asked for, by Interval.begin
 	writes  writeSet
 	view    view
 
@@ -39,31 +39,32 @@ type Attempt struct {
 type retryState struct {
 	snapshot
 
-	// batch is how many keys are read in one request, and page how many keys of an interval. They shrink when a
-	// call exceeds a limit.
+	// batch is how many keys are read in one request, and page is how many keys of an interval are read in one request.
+	// They shrink when a request or its response is too large; see [Attempt.shrink].
 	batch, page int
 
 	contender           *contender
-	lostReads           *cache        // of a commit that has conflicted, until the next bid; nil outside a queue
+	lostReads           *cache        // the reads of the last commit, if it conflicted in a queue; see [Attempt.bid]
 	attempts, conflicts int           // so far
-	blocked             time.Duration // by Retry, before the next attempt
+	blocked             time.Duration // how long Retry has waited before the next attempt
 }
 
 // snapshot is a part of the store at one revision, as a read through client.KV with the transaction's own metadata would
-// have returned it. It has to be true, because the commit compares only revisions, and a function that fails or
-// only reads has no commit at all. These are all its sources:
+// have returned it. Nothing would detect a wrong value in it, because the commit compares only revisions, and a function
+// that fails or only reads has no commit at all. So a snapshot comes only from these sources:
 //
 //   - The attempt's own reads. The first is linearizable and sets the revision, and the others ask for that revision.
 //     See [Attempt.load].
-//   - The response to its own commit that has conflicted. The Else of that request has read all of it at the revision
-//     of the response. See [Attempt.conflict].
-//   - What another transaction has left in the queue: such a response, or the [Attempt.result] of a commit, whose
-//     comparisons have proven its reads to hold up to its writes. Both transactions have the same client and scope, see
-//     [queueKey], and only a state that is newer than the attempt's own counts. See [Attempt.awaitTurn].
-//     A result assumes that a read returns what was put, as an attempt does for its own writes. A wrapper that masks
-//     values breaks that, but to distrust all wrappers would cost their clients a conflict for nearly each commit.
-//   - For a barrier that waits for one key, the event of its deletion. That proves that the key was absent at the revision
-//     of the event, whichever other events were lost. See [waiter.after].
+//   - The response to the transaction's own commit that has conflicted. The Else branch of the commit has read the whole
+//     snapshot at the revision of the response. See [Attempt.conflict].
+//   - What another transaction has left in the queue: the response to its conflict, or the [Attempt.result] of its
+//     successful commit, whose comparisons have proven that its reads were still valid when it wrote. Both transactions
+//     have the same client and scope, see [queueKey], and the attempt takes only a state that is newer than its own.
+//     See [Attempt.awaitTurn].
+//     Attempt.result assumes that a read returns what was put, as an attempt does for its own writes. A wrapper that masks
+//     values breaks this assumption, but distrusting all wrappers would cost their clients a conflict for nearly each commit.
+//   - For a barrier that waits for one key, the event of the key's deletion. The event proves that the key was absent at
+//     the event's revision, even if other events were lost. See [waiter.after].
 //
 // Nothing else is taken from events, because a watch can lose some, and bypasses client.KV.
 type snapshot struct {
@@ -74,7 +75,7 @@ type snapshot struct {
 // errConflict ends an attempt that has to be repeated on newer values.
 var errConflict = errors.New("conflict")
 
-// abort is the panic by which a failed read leaves the function.
+// abort is the value with which [Attempt.fail] panics, to stop the transaction's function.
 type abort struct{}
 
 // run runs the function. It returns nil if the attempt can be committed.
@@ -114,7 +115,7 @@ func (a *Attempt) fail(err error) {
 	panic(abort{})
 }
 
-// ended returns the error of the abort context, or context.Canceled if the client was closed.
+// ended returns the error of Options.Ctx, or context.Canceled if the client was closed. It returns nil if neither has ended.
 func (a *Attempt) ended() error {
 	if a.options.Ctx.Err() == nil && a.options.Conn.Closed() {
 		return context.Canceled

@@ -38,7 +38,7 @@ var (
 	ErrBlocked = errors.New("concurrency: the transaction waits for a change")
 )
 
-// Level is what an isolation level consists of.
+// Level is an isolation level, described by how a transaction reads and what its commit checks.
 type Level struct {
 	Snapshot    bool // all reads are of one revision
 	CheckReads  bool // keys read must be unchanged at the commit
@@ -60,27 +60,27 @@ type Options struct {
 	Prefetch        []string
 	PrefetchRanges  []Interval
 	Guards          []v3.Cmp
-	MaxOps          int           // of a commit; 0: unknown
-	MaxConflicts    int           // 0: any number
-	FailoverTimeout time.Duration // for how long a blocked transaction may miss a change
+	MaxOps          int           // the most operations that etcd accepts in a commit; 0: unknown
+	MaxConflicts    int           // after this many conflicts, Run returns ErrConflict; 0: no limit
+	FailoverTimeout time.Duration // how long a transaction that waits in Retry may miss a change
 
-	// Only barriers set these.
+	// Only package barrier sets these options.
 	Patient      bool // reads are retried without a limit
-	SeesDeletion bool // a function that waits for one key runs on the event of its deletion, without a read
+	SeesDeletion bool // if the function waits for one key and that is deleted, it runs again without a read
 
 	OnAttempt func(Report)                 // called after every attempt; may be nil
 	OnRetry   func(context.Context, error) // called when a request is sent again; may be nil
 
 	Conn       *retry.Client
 	Watches    *watch.Watches
-	Contention *Contention // of the client's transactions
+	Contention *Contention // shared by all transactions of the client
 }
 
 // Report describes an attempt that has ended.
 type Report struct {
 	Number                      int // from 1
 	Err                         error
-	Keys                        []string // over which it has conflicted
+	Keys                        []string // the keys over which the attempt has conflicted
 	Paused, Reading, Committing time.Duration
 }
 
@@ -102,7 +102,7 @@ func Run(client *v3.Client, apply func(*Attempt) error, o Options) (*v3.TxnRespo
 		}
 
 		err := a.run(apply)
-		if a.declined(err) { // so don't keep the client's other transactions waiting for their turn
+		if a.declined(err) { // it won't write, so the client's other transactions must not wait for it
 			contender.withdraw()
 		}
 		var resp *v3.TxnResponse
@@ -144,7 +144,7 @@ func (a *Attempt) finish(err error) error {
 		a.report.Err = ErrBlocked
 	}
 	if last {
-		err = a.tooManyConflicts() // before the hook, which may change the keys
+		err = a.tooManyConflicts() // before OnAttempt, which may modify report.Keys
 	}
 	if a.options.OnAttempt != nil {
 		a.options.OnAttempt(a.report)
@@ -152,7 +152,7 @@ func (a *Attempt) finish(err error) error {
 	return err
 }
 
-// tooManyConflicts returns ErrConflict with the cause of the last one.
+// tooManyConflicts returns an error that wraps ErrConflict and names the cause of the last conflict.
 func (a *Attempt) tooManyConflicts() error {
 	switch {
 	case a.revisionLost != nil:
@@ -165,8 +165,8 @@ func (a *Attempt) tooManyConflicts() error {
 	}
 }
 
-// conflictKeys returns the keys over which the attempt has conflicted. Without a snapshot these are all that
-// it has read, because the response does not have their values.
+// conflictKeys returns the keys over which the attempt has conflicted. At an isolation level without a snapshot, it returns
+// all keys that the attempt has read, because the response to the commit has no values to compare them with.
 func (a *Attempt) conflictKeys() (keys []string) {
 	switch {
 	case a.revisionLost != nil: // a compaction or a restore is to blame, and no key
@@ -179,7 +179,7 @@ func (a *Attempt) conflictKeys() (keys []string) {
 	default:
 		keys = differences(&a.reads, &a.known)
 	}
-	if len(keys) == 0 { // it was a key that was only written
+	if len(keys) == 0 { // no read has changed, so the conflict was over a key that was only written
 		for _, w := range a.writes.log {
 			keys = append(keys, w.begin)
 		}
