@@ -5,19 +5,21 @@ import (
 	"time"
 )
 
-// Some programs detach a context by hand, and forget its Deadline method. Such a context outlives its deadline, which
-// has two effects: gRPC refuses to send each request with it, and [context.WithTimeout] starts no timer on it.
+// Some programs detach a context from its parent with a type of their own, which overrides Done and Err but not Deadline.
+// Such a context is still live after the deadline that it reports. That has two effects: gRPC refuses to send any request
+// with it, and [context.WithTimeout] starts no timer, because it expects the earlier deadline to end the context.
 //
 // [WithoutPastDeadline] works around both, but only in part:
 //
-//   - retry.Call uses it, and retry.Read and retry.Write don't. So with a deadline that has passed, writes that must not
-//     be repeated fail, and so do the reads of Leader, LeaderOf and Inspect.
+//   - retry.Call uses it, but retry.Read and retry.Write don't. So once the deadline has passed, writes that must not be
+//     repeated fail, and so do the reads of Leader, LeaderOf and Inspect.
 //   - While the deadline is still ahead, the context looks like any other. [WithTimeout] then starts no timer for a later
-//     timeout, because it expects the context to end first. So a call that began in time, such as NewSession or
-//     Held.Release, may wait until an outage is over.
+//     timeout, because it expects the context to end first. So a call that began before the deadline, such as NewSession or
+//     Held.Release, may have no timeout, and wait until an outage is over.
 
-// WithoutPastDeadline returns a context that ends with ctx, but has no deadline if that of ctx has passed.
-// An ordinary context ends a moment after its deadline, and a request may still be sent in that moment.
+// WithoutPastDeadline returns ctx, unless the deadline of ctx has passed. Then it returns a context that ends with ctx, but
+// reports no deadline. This also affects an ordinary context, which ends only a moment after its deadline: a request may
+// still be sent in that moment.
 func WithoutPastDeadline(ctx context.Context) context.Context {
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= 0 {
 		return withoutDeadline{ctx}

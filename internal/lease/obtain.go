@@ -40,19 +40,19 @@ func (l *Lease) grant(ctx context.Context, ttl int64, caller *retry.Caller) (got
 	}
 	if l.shared.Conn.LeaseService() != nil {
 		got, err = retry.Call(ctx, caller, send)
-	} else { // the program's own implementation decides about retries
+	} else { // client.Lease is wrapped, and the wrapper decides about retries
 		l.shared.Conn.Connect()
 		got, err = retry.Read(ctx, l.shared.Conn, send)
 	}
 	l.id = got.id
-	if err == nil && ctx.Err() != nil { // the lease has come too late for the caller
+	if err == nil && ctx.Err() != nil { // the caller has given up, so nobody will use the lease
 		l.revokeUnused()
 		err = ctx.Err()
 	}
 	return got, err
 }
 
-// adopt requests the status of an existing lease.
+// adopt requests the status of an existing lease. It fails if the safety margin is not shorter than the TTL of that lease.
 func (l *Lease) adopt(ctx context.Context, caller *retry.Caller) (leaseStatus, error) {
 	got, err := retry.Call(ctx, caller, l.timeToLive)
 	if err == nil && l.clock.margin >= got.ttl {
@@ -62,9 +62,10 @@ func (l *Lease) adopt(ctx context.Context, caller *retry.Caller) (leaseStatus, e
 }
 
 // currentRevision returns a revision of the store that is at least that of the newest key on the lease.
-// The header of TimeToLive is not enough, because the member may not have applied the newest writes
-// yet. The nested transaction is empty, so it changes nothing and needs no permission, but goes
-// through the log like a write.
+//
+// The revision in the header of TimeToLive may be too old, because the member may not have applied the newest writes yet.
+// So currentRevision sends a transaction that contains only an empty nested transaction. That changes nothing and needs no
+// permission, but goes through the Raft log like a write.
 func (l *Lease) currentRevision(ctx context.Context, caller *retry.Caller) (int64, error) {
 	resp, err := retry.Call(ctx, caller, func(ctx context.Context) (*v3.TxnResponse, error) {
 		return l.shared.Conn.KV().Txn(ctx).Then(v3.OpTxn(nil, nil, nil)).Commit()
@@ -89,7 +90,7 @@ func (l *Lease) timeToLive(ctx context.Context) (leaseStatus, error) {
 		}
 		empty := err == nil && l.isDouble(resp.ResponseHeader) && resp.TTL == 0 && resp.GrantedTTL == 0
 		if empty || errors.Is(err, errors.ErrUnsupported) {
-			// Nothing is known about the expiry until the first renewal.
+			// The test double doesn't implement TimeToLive, so nothing is known about the expiry until the first renewal.
 			return leaseStatus{id: l.id, ttl: l.clock.ttl, expiry: sent, fromDouble: true}, nil
 		}
 	} else {
@@ -103,7 +104,8 @@ func (l *Lease) timeToLive(ctx context.Context) (leaseStatus, error) {
 	case left < 0: // etcd reports a lease that it doesn't have with a TTL of -1
 		return leaseStatus{}, rpctypes.ErrLeaseNotFound
 	case left > ttl:
-		// A member that is losing the leadership may report 292 years. Only a renewal tells how long it is.
+		// A member that is losing the leadership may report 292 years, the largest Duration. The real remaining time is
+		// unknown, so assume that none is left until a renewal is confirmed.
 		left = 0
 	}
 	return leaseStatus{id: l.id, ttl: ttl, expiry: sent.Add(left), fromDouble: l.isDouble(resp.ResponseHeader)}, nil
@@ -112,7 +114,7 @@ func (l *Lease) timeToLive(ctx context.Context) (leaseStatus, error) {
 // revokeUnused revokes a new lease after its session has failed to open. Errors don't matter, because the
 // lease has no keys and expires.
 func (l *Lease) revokeUnused() {
-	// The caller's context may have ended.
+	// The caller's context may have ended, so use the client's context, with the values of Config.Ctx.
 	ctx, cancel := context.WithTimeout(contexts.WithValuesOf(l.Conn().Ctx(), l.parent), time.Second)
 	defer cancel()
 	_, _ = retry.Read(ctx, l.shared.Conn, func(ctx context.Context) (*v3.LeaseRevokeResponse, error) {
