@@ -20,7 +20,7 @@ func Do[R any](ctx context.Context, l *Lease, send func(context.Context) (R, err
 		l.end(clientClosed)
 	}
 	switch {
-	case err == nil:
+	case err == nil: // a response counts, even if ctx or the session has ended since
 	case ctx.Err() != nil:
 		err = ctx.Err()
 	case l.Err() != nil: // the loss may have canceled the request

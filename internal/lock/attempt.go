@@ -117,7 +117,7 @@ func (a *attempt) abandon(waits bool) cleanups {
 		return all // exit has dealt with it
 	case possibleKey:
 		a.expectLateJoins(1)
-	case noKey:
+	case noKey: // the last join has put nothing, but an earlier request may still do so
 	}
 	return append(all, a.sweepNow(a.txn.keys)...)
 }

@@ -17,8 +17,9 @@ const (
 // only if those reads are a small part of all requests, see [ownWatches.paidFor]. A pause between two switches would not
 // end the loop, because the reads can take longer than any pause.
 //
-// While paidFor is false, the streams stay on the old connection, which accepts no probes. If that connection falls silent,
-// only an audit, a new watch or DialKeepAliveTime notices. The streams also delay a server's graceful stop until its timeout.
+// If paidFor is false when a GOAWAY comes, the streams stay on the old connection until a later GOAWAY or a move. That
+// connection accepts no probes, so if it falls silent, only an audit, a new watch or DialKeepAliveTime notices. The streams
+// also delay a server's graceful stop until its timeout.
 //
 // Up to [freeWatches] watches always switch. So a proxy has to allow well over that many requests on a connection, or
 // the waiters' reads cause one GOAWAY after another.
