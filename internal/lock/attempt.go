@@ -117,12 +117,13 @@ func (a *attempt) abandon(waits bool) cleanups {
 		return all // exit has dealt with it
 	case possibleKey:
 		a.expectLateJoins(1)
-	case noKey: // the last join has put nothing, but an earlier request may still do so
+	case noKey: // a join in doubt may still have put the key, but the sweeper has been told of that already
 	}
 	return append(all, a.sweepNow(a.txn.keys)...)
 }
 
-// exit ends a use of the key, and starts a cleanup if [ownKey.exit] asks for one.
+// exit records that a call has stopped using the key, and starts a cleanup if that has made its ticket a leftover. waits says
+// whether the call was counted as a waiter. If the call has failed, unused is the revision of the ticket that it had, if any.
 func (p participant) exit(key string, waits bool, unused int64) cleanups {
 	var leftover int64
 	p.session.updateKey(key, func(k *sharedKey) { leftover = k.exit(waits, unused) })

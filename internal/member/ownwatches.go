@@ -17,9 +17,9 @@ const (
 // only if those reads are a small part of all requests, see [ownWatches.paidFor]. A pause between two switches would not
 // end the loop, because the reads can take longer than any pause.
 //
-// If paidFor is false when a GOAWAY comes, the streams stay on the old connection until a later GOAWAY or a move. That
-// connection accepts no probes, so if it falls silent, only an audit, a new watch or DialKeepAliveTime notices. The streams
-// also delay a server's graceful stop until its timeout.
+// If paidFor is false when a GOAWAY comes, the streams stay on the old connection until the client moves, or until paidFor
+// is true at a later GOAWAY. The old connection accepts no probes, so if it falls silent, only an audit, a new watch or
+// DialKeepAliveTime notices. The streams also delay a server's graceful stop until its timeout.
 //
 // Up to [freeWatches] watches always switch. So a proxy has to allow well over that many requests on a connection, or
 // the waiters' reads cause one GOAWAY after another.
@@ -36,8 +36,8 @@ func (w *ownWatches) breakOff() {
 	w.streams.breakOff()
 }
 
-// paidFor reports whether the streams may switch connections again. They may if the last breakOff has interrupted few
-// watches, each of which costs a read, compared with the number of requests that the client has sent since.
+// paidFor reports whether the streams may switch connections after a GOAWAY. They may if the last breakOff has interrupted
+// few watches, each of which costs a read, compared with the number of requests that the client has sent since.
 func (w *ownWatches) paidFor() bool {
 	return w.moved.Load() <= freeWatches+w.requests.Load()/requestsPerWatch
 }

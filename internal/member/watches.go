@@ -148,7 +148,8 @@ func (s *selector) awaitGood(ctx context.Context, conn balancer.SubConn, recover
 // awaitBad returns when the member in use has been much quicker than conn for several seconds, or ctx ends.
 func (s *selector) awaitBad(ctx context.Context, conn balancer.SubConn, recovered *atomic.Bool) {
 	for losses := 0; losses < maxLosses && ctx.Err() == nil; {
-		limited, cancel := context.WithTimeout(ctx, probeTimeout) // the client may move on meanwhile
+		// Limit each comparison. If neither member answers, it would never end, and miss that the client has moved to a third.
+		limited, cancel := context.WithTimeout(ctx, probeTimeout)
 		_, lost := s.probe.quickerThan(limited, conn, []member{{conn: s.current.Load().conn}}, new(patience))
 		recovered.Store(!lost && limited.Err() == nil)
 		cancel()

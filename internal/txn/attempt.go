@@ -44,7 +44,7 @@ type retryState struct {
 	batch, page int
 
 	contender           *contender
-	lostReads           *cache        // the reads of the last commit, if it conflicted in a queue; see [Attempt.bid]
+	lostReads           *cache        // the reads of a commit that has conflicted in a queue, until the next [Attempt.bid]
 	attempts, conflicts int           // so far
 	blocked             time.Duration // how long Retry has waited before the next attempt
 }

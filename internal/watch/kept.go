@@ -6,7 +6,7 @@ import (
 )
 
 // keptFor is how long an unused watch is kept. Keeping it longer would save a session less than one creation of a watch
-// per second, and meanwhile the servers would send it an event for every release of the lock.
+// per second, and meanwhile the servers would send it an event for every deletion that it watches.
 const keptFor = time.Second
 
 // Kept keeps the watch that a session has used last, so that the session's next wait for the same key can reuse it. That
