@@ -27,14 +27,14 @@ type call struct {
 
 	route        atomic.Pointer[route] // set by the picker
 	memberID     atomic.Uint64         // set by the first response
-	unsupervised atomic.Bool           // see [selector.dropWatches]
+	unsupervised atomic.Bool           // no probe can use the stream's connection, see [selector.dropWatches]
 }
 
 // A route says where a call was sent.
 type route struct {
 	selector *selector
 	stay     *stay
-	detach   func() bool // keeps the call from being broken off with its group; returns false if it is too late
+	detach   func() bool // takes the call out of its [group]; returns false if it is too late
 	token    string      // the client's auth token when the stream was opened; empty for a request
 }
 
@@ -43,7 +43,7 @@ func (r *route) left() bool { return r.stay != r.selector.current.Load() }
 
 type callKey struct{}
 
-// newCall returns a new call. The caller sends it with the call's ctx, and calls its cancel when it is over.
+// newCall returns a new [call] c. The caller sends it with c.ctx, and calls c.cancel when it is over.
 func newCall(ctx context.Context, isStream bool) *call {
 	c := &call{isStream: isStream}
 	c.ctx, c.cancel = context.WithCancelCause(context.WithValue(ctx, callKey{}, c))
@@ -60,8 +60,8 @@ func callOf(ctx context.Context) *call {
 // login for such a stream is sent with the stream's context.
 func (c *call) isOwnWatch() bool { return c.isStream && contexts.WatchCount(c.ctx) != nil }
 
-// route returns the current stay, to whose member the call is to be sent. It also adds the call to its [group], with which
-// the call is broken off unless detach is called first. c is nil for a call that must not be broken off.
+// route returns the current [stay], which says where to send c. It also adds c to a [group]. Breaking off that group
+// cancels c, unless detach was called first. c is nil for a call that must not be broken off.
 func (s *selector) route(c *call) (st *stay, detach func() bool) {
 	if c == nil {
 		return s.current.Load(), func() bool { return false }
@@ -72,7 +72,8 @@ func (s *selector) route(c *call) (st *stay, detach func() bool) {
 		token = rawclient.Token(s.current.Load().conn)
 	}
 
-	brokenOff := s.groupOf(c).join() // before the stay is read, or a concurrent move could leave the call on the old member
+	// Join the group before loading s.current. In the other order, a concurrent move could leave c on the old member.
+	brokenOff := s.groupOf(c).join()
 	st = s.current.Load()
 	detach = context.AfterFunc(brokenOff, func() {
 		if c.isOwnWatch() {

@@ -3,9 +3,9 @@ package member
 import "sync/atomic"
 
 const (
-	// freeWatches is how many watches may switch to each new connection, however few requests the client sends.
+	// freeWatches is how many watches may always switch to a new connection, even if the client sends no requests.
 	freeWatches = 16
-	// requestsPerWatch is how many requests the client has to send for each watch beyond freeWatches that switches.
+	// Beyond freeWatches, one more watch may switch for every requestsPerWatch requests that the client has sent.
 	requestsPerWatch = 10
 )
 
@@ -36,8 +36,8 @@ func (w *ownWatches) breakOff() {
 	w.streams.breakOff()
 }
 
-// paidFor reports whether the streams may switch connections after a GOAWAY. They may if the last breakOff has interrupted
-// few watches, each of which costs a read, compared with the number of requests that the client has sent since.
+// paidFor reports whether the streams may switch connections after a GOAWAY. The last breakOff cost a read for each watch
+// that it interrupted. The streams may switch if those reads are few compared with the requests sent since then.
 func (w *ownWatches) paidFor() bool {
 	return w.moved.Load() <= freeWatches+w.requests.Load()/requestsPerWatch
 }

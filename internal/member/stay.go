@@ -27,7 +27,7 @@ type stay struct {
 	burstUntil             time.Time // logins that are sent before this belong to [inFlight.burst]
 
 	suspected chan struct{}             // signaled when the selector is to compare the members
-	failure   atomic.Pointer[time.Time] // when the request that failed last was sent
+	failure   atomic.Pointer[time.Time] // the send time of the most recently failed request
 	slowUntil atomic.Pointer[time.Time] // when the last slow probe ended
 	memberID  atomic.Uint64             // 0 before the first response
 	usual     atomic.Int64              // a moving average of the latency, which may miss a concurrent sample
@@ -61,8 +61,8 @@ func (st *stay) failed(err error, sent time.Time) {
 	st.suspect()
 }
 
-// isToBlame reports whether a value of st.failure counts against the member. It doesn't if the request was sent before the
-// last slow probe ended, because whatever delayed the probe explains the failure too.
+// isToBlame reports whether a failed request counts against the member. The argument is the request's send time, from
+// st.failure. A request sent before the last slow probe ended doesn't count: whatever delayed the probe explains it too.
 func (st *stay) isToBlame(failure *time.Time) bool {
 	if failure == nil {
 		return false
@@ -71,7 +71,7 @@ func (st *stay) isToBlame(failure *time.Time) bool {
 	return slowUntil == nil || failure.After(*slowUntil)
 }
 
-// memberAtFault reports whether another member might not have returned err.
+// memberAtFault reports whether err may be specific to the member, so that the request might succeed on another one.
 func memberAtFault(err error) bool {
 	return status.Code(err) != codes.Canceled && retry.Transient(rpctypes.Error(err))
 }
@@ -81,22 +81,23 @@ type pending struct {
 	stay             *stay
 	sent             time.Time
 	overdue, stalled *time.Timer // stalled may be nil
-	impatient        *time.Timer // ends the stay's patience; nil if there is little or none
+	impatient        *time.Timer // calls [patience.end]; nil if the patience is at most minOverdue
 }
 
 // expect starts the timers for the response to a request that is being sent. If the response is overdue, the member is
-// suspected. promptly says that a healthy member would respond soon. Only then does a stalled request count as a failure.
+// suspected. Set promptly if a healthy member would respond soon. A stalled request counts as a failure only if it is set.
 func (st *stay) expect(promptly bool) *pending {
 	p := &pending{stay: st, sent: time.Now(), overdue: time.AfterFunc(st.overdueAfter(), st.suspect)}
 	if promptly {
 		p.stalled = time.AfterFunc(st.stalledAfter(), func() {
-			if time.Since(p.sent) > st.stalledAfter()/2 { // otherwise the usual latency has grown since the timer was set
+			// Check again, because stalledAfter grows with the usual latency, and may have doubled since the timer was set.
+			if time.Since(p.sent) > st.stalledAfter()/2 {
 				st.failed(retry.ErrNoAnswer, p.sent)
 			}
 		})
 	}
 	if patience := st.patience.get(); patience > minOverdue {
-		// The patience ends before it has fully passed, because a late renewal leaves its session little time for the move.
+		// Wait only 3/4 of the patience, because a session whose renewal is late has little time left for a move.
 		p.impatient = time.AfterFunc(patience*3/4, st.patience.end)
 	}
 	return p

@@ -43,8 +43,8 @@ func interceptStream(
 		return s, nil
 	}
 
-	// The library's own watches resume at the current revision, so they normally need not be settled. The library also
-	// replaces a stream whose token has expired, so they don't need keepToken.
+	// A repeatable ctx marks the library's own watches. They resume at the current revision, so they normally need not be
+	// [settled]. They don't need keepToken either, because the library replaces a stream whose token has expired.
 	if contexts.IsRepeatable(ctx) {
 		s.settles = time.Now().Before(r.stay.settlesOwnWatchesUntil)
 		return s, nil
@@ -108,7 +108,7 @@ func (s *stream) expect() {
 	case s.pending != nil:
 		s.pending.remind()
 	default:
-		st := r.selector.current.Load() // the client may have come back to the stream's member
+		st := r.selector.current.Load() // prefer the current [stay], if the client is back on the stream's member
 		if st.conn != r.stay.conn {
 			st = r.stay
 		}
@@ -128,7 +128,8 @@ func (s *stream) received(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.pending != nil {
-		s.pending.stop() // not end: streams don't wait for Raft, so a quick response says nothing about an overload
+		// Don't record the latency with [pending.end]. Streams don't wait for Raft, so they can be quick in an overload.
+		s.pending.stop()
 	}
 	if s.abandon != nil {
 		s.abandon.Stop()
@@ -142,7 +143,7 @@ func (s *stream) received(err error) {
 			r.selector.settle(s.call, r)
 		}
 	case !memberAtFault(err):
-	case s.answered: // not a failure of the member, because a gateway may end a working stream after a while
+	case s.answered: // the stream has worked, so don't blame the member: a gateway may end streams after a while
 		r.stay.suspect()
 	default:
 		r.stay.failed(err, time.Now())

@@ -22,19 +22,19 @@ const (
 	// Those checks are recheckAfter apart, so with their probes they take about five seconds.
 	maxLosses, recheckAfter = 12, 300 * time.Millisecond
 	// A member to which watches have moved may stall while it reads their history. That is no reason to move them again,
-	// because the next member would stall too. So they stay until the member has answered probes promptly for the duration
-	// catchUpBegins, but at most for catchUpLasts.
+	// because the next member would stall too. So they stay until the member has caught up, which means that it has answered
+	// probes promptly for as long as catchUpBegins. catchUpLasts bounds the wait for that.
 	catchUpBegins, catchUpLasts = 10 * time.Second, 5 * time.Minute
 )
 
-// settled has the streams of watches that stay on one connection when the client moves to another member.
+// settled is the set of watch streams that remain on one connection when the client moves to another member.
 type settled struct {
 	calls      map[*call]struct{}
 	ctx        context.Context // ends when calls is empty, or the connection is dropped
 	end        context.CancelFunc
 	catchingUp context.Context    // ends when the member has caught up; nil if no watches have moved to it
 	stopChecks context.CancelFunc // stops the checks that leaveWatches has started; nil while the client uses the member
-	recovered  atomic.Bool        // the member has answered its latest probe in time since the client left it
+	recovered  atomic.Bool        // the latest probe was answered in time; reset when the client leaves the member
 }
 
 // moveWatches breaks off the streams of w, and etcd's client resumes their watches on the member in use.
@@ -59,11 +59,12 @@ func (s *selector) settle(c *call, r *route) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if r.left() || !r.detach() {
-		return // the stream is being broken off, or is one of the ownWatches and has stayed behind after a GOAWAY
+		return // the stream is being broken off, or is one of the [ownWatches] and has stayed behind after a GOAWAY
 	}
 	w := s.place(c, r.stay.conn)
 	context.AfterFunc(c.ctx, func() { s.unsettle(c) })
-	connected := s.index(r.stay.conn) >= 0 // otherwise dropWatches has run, and nothing would end the probes
+	// If the connection is gone, start no probes. dropWatches has already run, so nothing would end them.
+	connected := s.index(r.stay.conn) >= 0
 	if connected && time.Since(s.watchesMoved) < catchUpBegins && (w.catchingUp == nil || w.catchingUp.Err() != nil) {
 		ctx, cancel := context.WithTimeout(w.ctx, catchUpLasts)
 		w.catchingUp = ctx
@@ -148,7 +149,7 @@ func (s *selector) awaitGood(ctx context.Context, conn balancer.SubConn, recover
 // awaitBad returns when the member in use has been much quicker than conn for several seconds, or ctx ends.
 func (s *selector) awaitBad(ctx context.Context, conn balancer.SubConn, recovered *atomic.Bool) {
 	for losses := 0; losses < maxLosses && ctx.Err() == nil; {
-		// Limit each comparison. If neither member answers, it would never end, and miss that the client has moved to a third.
+		// Without this timeout, the comparison would never end if neither member answers, and would miss a move to a third.
 		limited, cancel := context.WithTimeout(ctx, probeTimeout)
 		_, lost := s.probe.quickerThan(limited, conn, []member{{conn: s.current.Load().conn}}, new(patience))
 		recovered.Store(!lost && limited.Err() == nil)
@@ -175,7 +176,8 @@ func (s *selector) dropWatches(conn balancer.SubConn) {
 	w.end()
 	for c := range w.calls {
 		if c.isOwnWatch() {
-			// This can't cause one GOAWAY after another, because a stay that begins with a GOAWAY settles no ownWatches.
+			// Canceling can't cause one GOAWAY after another: in a [stay] that begins with a GOAWAY, the [ownWatches] don't
+			// become settled, so the next dropWatches doesn't cancel them.
 			c.cancel(errBrokenOff)
 			continue
 		}

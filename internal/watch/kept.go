@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// keptFor is how long an unused watch is kept. Keeping it longer would save a session less than one creation of a watch
-// per second, and meanwhile the servers would send it an event for every deletion that it watches.
+// keptFor is how long an unused watch is kept. A longer time would gain little: it would spare a session less than one
+// new watch per second. And while a watch is kept, the servers send it an event for every deletion that it watches.
 const keptFor = time.Second
 
 // Kept keeps the watch that a session has used last, so that the session's next wait for the same key can reuse it. That
@@ -14,7 +14,7 @@ const keptFor = time.Second
 type Kept struct {
 	mu     sync.Mutex // guards the fields below; held while a watch is stopped, which waits for no server
 	watch  *Watcher   // nil: none is kept
-	rev    int64      // of the last event that the watch has delivered, or later
+	rev    int64      // at least the revision of the last event that the watch has delivered
 	expiry *time.Timer
 	closed bool
 }
