@@ -114,7 +114,7 @@ func (l *Lease) timeToLive(ctx context.Context) (leaseStatus, error) {
 // revokeUnused revokes a new lease after its session has failed to open. Errors don't matter, because the
 // lease has no keys and expires.
 func (l *Lease) revokeUnused() {
-	// The caller's context may have ended, so use the client's context, with the values of Config.Ctx.
+	// Try for a second. The caller's context may have ended, so use the client's context, with the values of Config.Ctx.
 	ctx, cancel := context.WithTimeout(contexts.WithValuesOf(l.Conn().Ctx(), l.parent), time.Second)
 	defer cancel()
 	_, _ = retry.Read(ctx, l.shared.Conn, func(ctx context.Context) (*v3.LeaseRevokeResponse, error) {

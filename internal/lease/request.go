@@ -44,7 +44,7 @@ func (l *Lease) Check() error {
 // Verify is called when a key of the session was found deleted. It asks whether the lease is gone too,
 // and ends the session if so. Either way it returns [ErrSessionExpired], unless ctx is done first.
 //
-// Its callers share no request, so a Do whose watch and release both find the key gone may send two.
+// Each call sends its own request. So Locks.Do may send two, if its watch and its release both find the key gone.
 func (l *Lease) Verify(ctx context.Context) error {
 	if l.Err() != nil {
 		return ErrSessionExpired
@@ -70,7 +70,7 @@ func DoShared[R any](
 	}, send)
 }
 
-// ReportRetry calls the hook Repeated, unless the lease is lost, as it is after Close.
+// ReportRetry calls the Repeated hook. It does nothing if the lease is lost, as it is after Close.
 func (l *Lease) ReportRetry(ctx context.Context, err error) {
 	if l.lost.Err() == nil {
 		l.trace.Repeated(ctx, err)

@@ -46,7 +46,7 @@ type retryState struct {
 	contender           *contender
 	lostReads           *cache        // the reads of a commit that has conflicted in a queue, until the next [Attempt.bid]
 	attempts, conflicts int           // so far
-	blocked             time.Duration // how long Retry has waited before the next attempt
+	blocked             time.Duration // how long the transaction has waited in Retry since the last attempt
 }
 
 // snapshot is a part of the store at one revision, as a read through client.KV with the transaction's own metadata would
@@ -57,10 +57,10 @@ type retryState struct {
 //     See [Attempt.load].
 //   - The response to the transaction's own commit that has conflicted. The Else branch of the commit has read the whole
 //     snapshot at the revision of the response. See [Attempt.conflict].
-//   - What another transaction has left in the queue: the response to its conflict, or the [Attempt.result] of its
-//     successful commit, whose comparisons have proven that its reads were still valid when it wrote. Both transactions
-//     have the same client and scope, see [queueKey], and the attempt takes only a state that is newer than its own.
-//     See [Attempt.awaitTurn].
+//   - What another transaction has left in the [queue]: the response to its conflict, or the [Attempt.result] of its
+//     successful commit. That commit's comparisons have proven that its reads were still valid when it wrote. Both
+//     transactions have the same client and scope, see [queueKey], and the attempt takes only a state that is newer than
+//     its own. See [Attempt.awaitTurn].
 //     Attempt.result assumes that a read returns what was put, as an attempt does for its own writes. A wrapper that masks
 //     values breaks this assumption, but distrusting all wrappers would cost their clients a conflict for nearly each commit.
 //   - For a barrier that waits for one key, the event of the key's deletion. The event proves that the key was absent at
@@ -89,7 +89,7 @@ func (a *Attempt) run(apply func(*Attempt) error) (err error) {
 		if a.err == nil {
 			return // if the function panics, its panic goes on
 		}
-		// The function may have recovered the abort and returned nil, or panicked by itself.
+		// Return a.err even if the function has recovered the [abort]. Pass on any other panic.
 		err = a.err
 		if r := recover(); r != nil && r != (abort{}) {
 			panic(r)
