@@ -6,21 +6,22 @@ import (
 	"example.com/etcd/concurrency/internal/lease"
 )
 
-// An attempt is one try of a participant to get the lock. It is a user of its key, see [ownKey.enter].
+// An attempt is one try of a [participant] to get the lock. It counts as a user of its key; see [ownKey.enter].
 //
-// After a success it ends with exit. After an error, fail finds out what is left in etcd, and abandon has that deleted.
+// A successful attempt ends with [participant.exit]. After an error, [attempt.fail] finds out what is left in etcd, and
+// [attempt.abandon] starts its deletion.
 type attempt struct {
 	participant
 	txn   joinTxn
-	queue snapshot // the latest; after an error, only its [footprint] counts
+	queue snapshot // the latest view of the queue; after an error, only its [footprint] is valid
 }
 
 // A footprint is what an attempt knows about its key.
 type footprint int
 
 const (
-	noKey       footprint = iota // if a join in doubt has put it after all, the [sweeper] has been told
-	possibleKey                  // a request may have put the key, and abandon has to tell the sweeper
+	noKey       footprint = iota // no key is known; the [sweeper] already knows of any join that may have put one
+	possibleKey                  // a request may have put the key, and [attempt.abandon] has to tell the sweeper
 	knownTicket                  // the key has the ticket [snapshot.mine]
 )
 
@@ -35,8 +36,8 @@ func (s *snapshot) footprint() footprint {
 	}
 }
 
-// keepFootprint is for the snapshot of a join that was not the attempt's first. If that has shown no key, it has not
-// removed what the former one has left either.
+// keepFootprint copies the [footprint] of the previous join's snapshot to s, if s shows no key. A repeated join that
+// shows no key has not removed what the previous join left in etcd.
 func (s *snapshot) keepFootprint(former *snapshot) {
 	if s.footprint() == noKey {
 		s.mine = former.mine
@@ -54,7 +55,7 @@ func (a *attempt) join(ctx context.Context) (err error) {
 		return err
 	}
 
-	// The join has read only a part of the queue, and our own leftovers may be in the rest.
+	// The join may have read only a part of the queue. Search the rest for our own leftovers, now or later.
 	adopted := a.lease().AdoptedAt() != 0
 	switch {
 	case adopted && (err == ErrLocked || a.mayHideInherited(a.queue)):
@@ -68,8 +69,8 @@ func (a *attempt) join(ctx context.Context) (err error) {
 
 // fail records what the error of a join or a wait says about the attempt's key, and returns the error for the caller.
 //
-// Up to here, [ErrKeyDeleted] means that a server has shown the key to be gone, and [lease.ErrSessionExpired] that the
-// session has given up its lease, whose keys may still exist. As with upstream, callers get the latter for both.
+// If err is [ErrKeyDeleted], a server has shown that the key is gone. If err is [lease.ErrSessionExpired], the session
+// has given up its lease, whose keys may still exist. As with upstream, callers get ErrSessionExpired in both cases.
 func (a *attempt) fail(ctx context.Context, err error) error {
 	if err != ErrKeyDeleted && err != lease.ErrSessionExpired {
 		return err // it says nothing about the key
@@ -95,7 +96,7 @@ func (a *attempt) mustDeleteDespiteLoss() bool {
 	}
 }
 
-// forgetTicket keeps abandon from deleting the attempt's ticket.
+// forgetTicket clears the attempt's ticket, so that [attempt.abandon] does not delete it.
 func (a *attempt) forgetTicket() {
 	t := a.queue.mine
 	a.queue.mine = Ticket{}
@@ -114,7 +115,7 @@ func (a *attempt) abandon(waits bool) cleanups {
 
 	switch a.queue.footprint() {
 	case knownTicket:
-		return all // exit has dealt with it
+		return all // a.exit above has dealt with the ticket
 	case possibleKey:
 		a.expectLateJoins(1)
 	case noKey: // a join in doubt may still have put the key, but the sweeper has been told of that already
@@ -122,8 +123,9 @@ func (a *attempt) abandon(waits bool) cleanups {
 	return append(all, a.sweepNow(a.txn.keys)...)
 }
 
-// exit records that a call has stopped using the key, and starts a cleanup if that has made its ticket a leftover. waits says
-// whether the call was counted as a waiter. If the call has failed, unused is the revision of the ticket that it had, if any.
+// exit records that a call has stopped using the key, and starts a cleanup if that has made its ticket a leftover.
+// The argument waits says whether the call was counted as a waiter. The argument unused is the revision of a failed
+// call's ticket, or 0 if the call has succeeded or had no ticket.
 func (p participant) exit(key string, waits bool, unused int64) cleanups {
 	var leftover int64
 	p.session.updateKey(key, func(k *sharedKey) { leftover = k.exit(waits, unused) })
