@@ -23,7 +23,7 @@ func Do[R any](ctx context.Context, l *Lease, send func(context.Context) (R, err
 	case err == nil: // a response counts, even if ctx or the session has ended since
 	case ctx.Err() != nil:
 		err = ctx.Err()
-	case l.Err() != nil: // the loss may have canceled the request
+	case l.Err() != nil: // the request may have been canceled because the lease was lost, so report that
 		err = l.Err()
 	case errors.Is(err, rpctypes.ErrLeaseNotFound):
 		l.MarkGone()
@@ -44,7 +44,7 @@ func (l *Lease) Check() error {
 // Verify is called when a key of the session was found deleted. It asks whether the lease is gone too,
 // and ends the session if so. Either way it returns [ErrSessionExpired], unless ctx is done first.
 //
-// Each call sends its own request. So Locks.Do may send two, if its watch and its release both find the key gone.
+// Calls of Verify share no request. So the Do of a lock may send two, if its watch and its release both find the key gone.
 func (l *Lease) Verify(ctx context.Context) error {
 	if l.Err() != nil {
 		return ErrSessionExpired

@@ -90,7 +90,9 @@ func (a *attempt) mustDeleteDespiteLoss() bool {
 	case a.lossCause() == lease.ErrDeadline:
 		return true // the lease may outlive the deadline
 	case l.Closed():
-		return !l.MayBeHandedOn() // the lease may outlive Close, but a successor may be waiting with the ticket
+		// The lease may outlive Close, so the ticket has to be deleted. But if another client may have adopted the lease,
+		// keep the ticket, because that client may be waiting with it.
+		return !l.MayBeHandedOn()
 	default:
 		return false
 	}
@@ -123,7 +125,9 @@ func (a *attempt) abandon(waits bool) cleanups {
 	return append(all, a.sweepNow(a.txn.keys)...)
 }
 
-// exit records that a call has stopped using the key, and starts a cleanup if that has made its ticket a leftover.
+// exit records that a call has stopped using the key. It starts a cleanup if [ownKey.exit] returns a leftover, which may be
+// this call's ticket, or one that an earlier call has left while others were still waiting.
+//
 // The argument waits says whether the call was counted as a waiter. The argument unused is the revision of a failed
 // call's ticket, or 0 if the call has succeeded or had no ticket.
 func (p participant) exit(key string, waits bool, unused int64) cleanups {

@@ -14,8 +14,8 @@ import (
 
 const watchMethod = "/etcdserverpb.Watch/Watch"
 
-// abandonAfter is the least time that a new watch may wait for its response on a connection that accepts no probes. If
-// there is no response, the stream is broken off.
+// abandonAfter is the shortest timeout for a response on a stream whose connection no probe tests; see
+// [stream.isUnsupervised]. The timeout is longer if the member is usually slow. When it expires, the stream is broken off.
 const abandonAfter = 5 * time.Second
 
 // resumable reports whether the method is a stream that its users open again after a lost connection.
