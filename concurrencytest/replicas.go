@@ -67,7 +67,7 @@ func (all *replicas) start(t *testing.T, loop electionLoop, etcd *Server, name s
 }
 
 func (all *replicas) begin(t term) {
-	if t.over() { // the work returns at once, as a real job would
+	if t.over() { // its context is done, or its replica no longer counts
 		return
 	}
 
