@@ -42,7 +42,8 @@ func (w *ownWatches) paidFor() bool {
 	return w.moved.Load() <= freeWatches+w.requests.Load()/requestsPerWatch
 }
 
-// forgetCost resets the counters, so that paidFor is true however many watches the last breakOff has interrupted.
+// forgetCost resets the counters that limit how often the streams switch connections. They may then switch at the next
+// GOAWAY, however many watches the last switch has interrupted; see [ownWatches.paidFor].
 func (w *ownWatches) forgetCost() {
 	w.moved.Store(0)
 	w.requests.Store(0)
