@@ -64,6 +64,9 @@ func (h *heldTicket) traceLost(cause error) {
 // decided, so no context outlives a ticket that this process deletes.
 func (h *heldTicket) end() {
 	h.ended.Store(true)
+	for _, r := range h.refs { // a release removes its ref before the ticket ends
+		r.trace.NoteLoss(ErrKeyDeleted)
+	}
 	for _, w := range h.watchers {
 		w.ctx.Cancel(w.participant.knownLossCause())
 	}
