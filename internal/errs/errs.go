@@ -3,6 +3,7 @@ package errs
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 )
@@ -33,7 +34,7 @@ type joined struct{ errs []error }
 func (e *joined) Error() string {
 	var texts []string
 	for _, err := range e.errs {
-		texts = append(texts, strings.ReplaceAll(err.Error(), "\n", "; "))
+		texts = append(texts, OneLine(fmt.Sprint(err)))
 	}
 	return strings.Join(texts, "; ")
 }

@@ -1,21 +1,37 @@
 package errs
 
-import "strings"
+import (
+	"fmt"
+	"strconv"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
 
 // Reword returns an error that matches what err matches, but has the given text.
 func Reword(err error, text string) error { return &reworded{text, err} }
 
-// Inner returns err without the package's name at the start of its text, for use within a text that has the name
-// already. It returns nil for nil.
+// Inner returns err for use within the text of another error: on [OneLine], and without the package's name at the
+// start. It returns nil for nil. It leaves the call of Error to fmt, because an error of the program may be a nil pointer.
 func Inner(err error) error {
 	if err == nil {
 		return nil
 	}
-	if text, found := strings.CutPrefix(err.Error(), "concurrency: "); found {
+	if text := strings.TrimPrefix(OneLine(fmt.Sprint(err)), "concurrency: "); text != fmt.Sprint(err) {
 		return Reword(err, text)
 	}
 	return err
 }
+
+// OneLine joins the lines of a text from outside, and escapes its other control characters, but not its quotes.
+func OneLine(text string) string {
+	quoted := strconv.QuoteToGraphic(strings.ReplaceAll(text, "\n", "; "))
+	return strings.NewReplacer(`\"`, `"`, `\\`, `\`).Replace(quoted[1 : len(quoted)-1])
+}
+
+// Code returns the code of a gRPC error, or codes.Unknown. Unlike [status.Code], it doesn't call err.Error.
+func Code(err error) codes.Code { return status.Code(Reword(err, "")) }
 
 type reworded struct {
 	text string

@@ -8,6 +8,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
 
+	"example.com/etcd/concurrency/internal/errs"
 	"example.com/etcd/concurrency/internal/perclient"
 	"example.com/etcd/concurrency/internal/retry"
 )
@@ -53,7 +54,7 @@ func ForNewSession(client *v3.Client, err error) error {
 	}
 	conn := perclient.Of(client).Conn
 	return fmt.Errorf("concurrency: NewSession: no server of %v (%s) %s within %v; the call can be retried: %w",
-		conn.Endpoints(), state, e.action, e.waited, conn.Explain(e.cause))
+		errs.OneLine(fmt.Sprint(conn.Endpoints())), state, e.action, e.waited, errs.Inner(conn.Explain(e.cause)))
 }
 
 type marginError struct{ margin, ttl time.Duration }

@@ -60,7 +60,7 @@ func whileOwned(
 		if late, ok := failure.(unconfirmedRelease); ok {
 			failure = late.error
 			if loss == nil && err == nil {
-				failure = fmt.Errorf("%w: %w", ErrNotReleased, failure)
+				failure = fmt.Errorf("%w: %w", ErrNotReleased, errs.Inner(failure))
 			}
 		}
 		err = errs.Join(loss, err, failure)

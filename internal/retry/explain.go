@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 
+	"example.com/etcd/concurrency/internal/errs"
 	"example.com/etcd/concurrency/internal/rawclient"
 )
 
@@ -27,7 +28,7 @@ func (c *Client) Explain(err error) error { return WithReason(err, c.LastFailure
 // endpoints. They come last, because they would push the reason out of sight.
 func (c *Client) Diagnose(err error) error {
 	if endpoints := c.Endpoints(); len(endpoints) > 0 {
-		return fmt.Errorf("%w; endpoints %v", c.Explain(err), endpoints)
+		return fmt.Errorf("%w; endpoints %s", c.Explain(err), errs.OneLine(fmt.Sprint(endpoints)))
 	}
 	return c.Explain(err)
 }
@@ -42,8 +43,8 @@ func WithReason(err, reason error) error {
 		err = earlier.err
 	}
 
-	text := rawclient.PlainText(reason)
-	if strings.Contains(err.Error(), text) {
+	text := errs.OneLine(rawclient.PlainText(reason))
+	if strings.Contains(errs.OneLine(fmt.Sprint(err)), text) {
 		return err
 	}
 	return &explained{err, text}
