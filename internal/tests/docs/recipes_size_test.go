@@ -7,7 +7,6 @@ package docs
 import (
 	"context"
 	"errors"
-	"fmt"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -30,27 +29,6 @@ func TestBook_AThousandTimes(t *testing.T) {
 			require.NoError(t, attempt(t, client, func(stm concurrency.STM) error { return book(stm, strconv.Itoa(i/4), strconv.Itoa(i)) }))
 		}
 		require.Len(t, etcdtest.Keys(t, client, "bookings/"), 1000)
-	})
-}
-
-func TestTake_AThousandItems(t *testing.T) {
-	testsize.Large(t)
-	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
-		client, _ := etcd.Client()
-		for i := range 1000 {
-			_, err := client.Put(t.Context(), fmt.Sprintf("queue/%04d", i), strconv.Itoa(i))
-			require.NoError(t, err)
-		}
-
-		for i := range 1000 {
-			var item []byte
-			require.NoError(t, attempt(t, client, func(stm concurrency.STM) error {
-				item = take(stm)
-				return nil
-			}))
-			require.Equal(t, strconv.Itoa(i), string(item))
-		}
-		require.Empty(t, etcdtest.Keys(t, client, "queue/"))
 	})
 }
 

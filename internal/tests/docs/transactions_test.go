@@ -60,18 +60,6 @@ func book(stm concurrency.STM, customer, id string) error {
 	return nil
 }
 
-func take(stm concurrency.STM) (item []byte) {
-	// recipe
-	head := stm.RangeN("queue/", clientv3.GetPrefixRangeEnd("queue/"), 1)
-	if len(head) == 0 {
-		stm.Retry() // until there is an item
-	}
-	item = head[0].Value
-	stm.Del(string(head[0].Key))
-	// end
-	return item
-}
-
 func giveWay(client *clientv3.Client) (err error) {
 	// recipe
 	begin, end := "locks/sum/", clientv3.GetPrefixRangeEnd("locks/sum/")
@@ -189,24 +177,6 @@ func TestBook_LateCommitDoesNotOverbook(t *testing.T) {
 
 		faults.Refuse()
 		require.Equal(t, rpctypes.ErrPermissionDenied, try("bob", "7"))
-	})
-}
-
-// The page warns of this.
-func TestTake_LateCommitRemovesTheItem(t *testing.T) {
-	writes.Run(t, "queue/", func(t *testing.T, client *clientv3.Client, faults *writes.Faults) {
-		try := func() error { return attempt(t, client, func(stm concurrency.STM) error { take(stm); return nil }) }
-		for _, key := range []string{"queue/1", "queue/2"} {
-			_, err := client.Put(t.Context(), key, "")
-			require.NoError(t, err)
-		}
-		faults.DelayNext(time.Hour)
-		require.ErrorIs(t, try(), concurrency.ErrCommitUnknown)
-		require.True(t, faults.Deliver(t))
-		require.Len(t, etcdtest.Keys(t, client, "queue/"), 1)
-
-		faults.Refuse()
-		require.Equal(t, rpctypes.ErrPermissionDenied, try())
 	})
 }
 
