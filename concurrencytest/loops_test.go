@@ -2,6 +2,7 @@ package concurrencytest_test
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -96,6 +97,48 @@ func runWhileLeading(ctx context.Context, client *clientv3.Client, name string, 
 // runForEver never looks at its session again, but its runs are too short to overlap with those of a second leader.
 func runForEver(ctx context.Context, client *clientv3.Client, name string, work job) error {
 	return runLeader(ctx, client, name, func(context.Context) error { return runEachMinute(ctx, client, work) })
+}
+
+// runUntilReplaced stops its periodic job when it sees another leader, which it can't while it is cut off.
+func runUntilReplaced(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	return runLeader(ctx, client, name, func(context.Context) error {
+		term, stop := context.WithCancel(ctx)
+		go stopWhenReplaced(term, client, election, name, stop)
+		return runEachMinute(term, client, work)
+	})
+}
+
+// flapAfterALoss uses one channel for the losses of all terms. Once that is closed, each term ends at once.
+func flapAfterALoss(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	lost := make(chan struct{})
+	reportLoss := sync.OnceFunc(func() { close(lost) })
+	return runLeader(ctx, client, name, func(leading context.Context) error {
+		context.AfterFunc(leading, reportLoss)
+		go work(leading)
+		time.Sleep(10 * time.Millisecond)
+		<-lost
+		return nil
+	})
+}
+
+// restAndGiveUp ends when Campaign fails. Its standby is in Campaign for most of a term, but not at the start of one.
+func restAndGiveUp(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	for ; ctx.Err() == nil; time.Sleep(30 * time.Second) {
+		s, err := concurrency.NewSession(client, concurrency.WithTTL(30), concurrency.WithContext(ctx))
+		if err != nil {
+			continue
+		}
+
+		e := concurrency.NewElection(s, election)
+		if err := e.Campaign(ctx, name); err != nil {
+			return err
+		}
+		term, cancel := context.WithTimeout(e.Ctx(), 2*time.Minute)
+		work(term)
+		cancel()
+		s.Close()
+	}
+	return nil
 }
 
 // runAfterTheTerm is safe, because the context of its last run is done already.
