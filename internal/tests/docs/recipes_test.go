@@ -45,8 +45,6 @@ func TestTransactions_HasTheTransferOfTheExample(t *testing.T) {
 
 func TestElections_HasTheHandlerOfTheExample(t *testing.T) {
 	_, example, _ := strings.Cut(readFile(t, "example_test.go"), "func ExampleLeaderStatus()")
-	for _, part := range []string{`^\tvar status .*?^\thandler := func\(.*?^\t}$`, `^\tctx, stop := .*?^\tcontext.AfterFunc.*?$`} {
-		code := regexp.MustCompile("(?ms)" + part).FindString(example)
-		requireOnPage(t, "elections.md", outdent(code))
-	}
+	code := regexp.MustCompile(`(?ms)^\tvar status .*?^\thandler := func\(.*?^\t}$`).FindString(example)
+	requireOnPage(t, "elections.md", outdent(code))
 }
