@@ -59,6 +59,23 @@ func TestLost_IsReportedHoweverTheHolderLetsGo(t *testing.T) {
 	}
 }
 
+// Only the release finds the key gone, and the session is closed while it asks why.
+func TestLost_IsReportedIfTheSessionClosesDuringTheRelease(t *testing.T) {
+	t.Parallel()
+	eachLock(t, handleKinds, func(t *testing.T, l *lockTest, _ holder) {
+		r, trace := ends()
+		s, h := l.kind.open(t, l.client, l.name, trace)
+		require.NoError(t, h.take(t.Context()))
+		l.delete(t, h.Key())
+
+		l.faults.Hold(fault.TimeToLive, 1)
+		release := startBlocked(t, t.Context(), h.giveBack)
+		require.NoError(t, s.Close())
+		require.NoError(t, release.Wait(t))
+		require.Equal(t, concurrency.ErrKeyDeleted, r.one(t, "Lost").line.Err)
+	})
+}
+
 // The second release finds that the ticket has ended, but only because of the first.
 func TestLost_IsNotReportedForOverlappingReleases(t *testing.T) {
 	t.Parallel()
