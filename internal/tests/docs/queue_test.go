@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -62,10 +63,17 @@ func newQueue(client *clientv3.Client) queue {
 			stm.Del(key)
 			stm.Put(head, next)
 			return nil
-		}, concurrency.WithAbortContext(ctx), concurrency.WithMaxAttempts(10)) // so that conflicts don't use up the timeout
+		}, concurrency.WithAbortContext(ctx), concurrency.WithMaxAttempts(1)) // retries would use up the timeout
 		return item, err
 	}
+	popping := make(chan struct{}, 1) // concurrent pops would only conflict
 	pop := func(ctx context.Context) (string, error) {
+		select {
+		case popping <- struct{}{}:
+			defer func() { <-popping }()
+		case <-ctx.Done():
+			return "", ctx.Err()
+		}
 		for {
 			if err := wait(ctx); err != nil {
 				return "", err
@@ -105,10 +113,11 @@ func TestQueue_TimeoutsLoseNoItem(t *testing.T) {
 		for range 3 {
 			client, network := etcd.Client()
 			network.SetLatency(10 * time.Millisecond)
+			q := newQueue(client)
 			consumers.Go(func() {
 				for poll := range 300 {
 					ctx, cancel := context.WithTimeout(t.Context(), time.Duration(poll%20)*3*time.Millisecond)
-					item, err := newQueue(client).pop(ctx)
+					item, err := q.pop(ctx)
 					cancel()
 					if err == nil {
 						popped <- item
@@ -149,6 +158,27 @@ func TestQueue_ConsumerOutlastsConflicts(t *testing.T) {
 			time.Sleep(70 * time.Millisecond)
 		}
 		require.NoError(t, pop.Wait(t))
+	})
+}
+
+// Goroutines that conflict would wait for their turns, or overload etcd, until a timeout cuts a commit off.
+func TestQueue_GoroutinesDoNotConflict(t *testing.T) {
+	writes.Run(t, "queue/head", func(t *testing.T, client *clientv3.Client, commits *writes.Faults) {
+		q := newQueue(client)
+		pushed := q.fill(t, 50)
+
+		popped := make([]string, len(pushed))
+		var consumers sync.WaitGroup
+		for i := range popped {
+			consumers.Go(func() {
+				var err error
+				popped[i], err = q.pop(t.Context())
+				assert.NoError(t, err)
+			})
+		}
+		consumers.Wait()
+		require.ElementsMatch(t, pushed, popped)
+		require.Equal(t, len(pushed), commits.Count())
 	})
 }
 
