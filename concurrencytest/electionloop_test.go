@@ -60,6 +60,7 @@ func TestElectionLoop_Verdicts(t *testing.T) {
 		"ignores the shutdown":            {loop: ignoreShutdown, verdict: neverReturns},
 
 		"steps down":                          {loop: stepDown},
+		"works for a tenth of a second":       {loop: workBriefly},
 		"steps down, and resigns too early":   {loop: resignBeforeStopping, verdict: resignsEarly},
 		"steps down, and keeps working":       {loop: workFor(4 * time.Minute), verdict: keepsWorking, when: "after the leader has lost"},
 		"steps down, but just too late":       {loop: workFor(38 * time.Second), verdict: keepsWorking},

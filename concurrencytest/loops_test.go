@@ -46,6 +46,21 @@ func stepDown(ctx context.Context, client *clientv3.Client, name string, work jo
 	})
 }
 
+// workBriefly has the shortest terms that count.
+func workBriefly(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	return runLeader(ctx, client, name, func(leading context.Context) error {
+		term, cancel := context.WithTimeout(leading, 100*time.Millisecond)
+		defer cancel()
+		work(term)
+
+		select {
+		case <-time.After(time.Minute):
+		case <-leading.Done():
+		}
+		return nil
+	})
+}
+
 func resignBeforeStopping(ctx context.Context, client *clientv3.Client, name string, work job) error {
 	return runLeader(ctx, client, name, func(leading context.Context) error {
 		term, cancel := context.WithTimeout(ctx, 101*time.Second)
