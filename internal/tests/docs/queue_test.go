@@ -57,7 +57,7 @@ func newQueue(client *clientv3.Client) queue {
 		_, err = concurrency.NewSTM(client, func(stm concurrency.STM) error {
 			key, next := slot(stm, head)
 			if stm.Rev(key) == 0 {
-				return concurrency.ErrConflict // another consumer was quicker
+				return concurrency.ErrConflict // as if another consumer had been quicker
 			}
 			item = stm.Get(key)
 			stm.Del(key)
@@ -74,14 +74,15 @@ func newQueue(client *clientv3.Client) queue {
 		case <-ctx.Done():
 			return "", ctx.Err()
 		}
-		for {
-			if err := wait(ctx); err != nil {
-				return "", err
-			}
+		for ctx.Err() == nil {
 			if item, err := take(ctx); !errors.Is(err, concurrency.ErrConflict) {
 				return item, err
 			}
+			if err := wait(ctx); err != nil {
+				return "", err
+			}
 		}
+		return "", ctx.Err()
 	}
 	return queue{push, pop}
 }
@@ -136,6 +137,22 @@ func TestQueue_TimeoutsLoseNoItem(t *testing.T) {
 		}
 		require.ElementsMatch(t, pushed, items)
 		require.Empty(t, etcdtest.Keys(t, producer, "queue/items/"))
+	})
+}
+
+// A goroutine that has waited for the others of its process may have little time left.
+func TestQueue_ShortPollGetsAWaitingItem(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		client, network := etcd.Client()
+		q := newQueue(client)
+		pushed := q.fill(t, 1)
+		network.SetLatency(20 * time.Millisecond)
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+		defer cancel()
+		item, err := q.pop(ctx)
+		require.NoError(t, err)
+		require.Equal(t, pushed[0], item)
 	})
 }
 
