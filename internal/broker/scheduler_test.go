@@ -212,3 +212,31 @@ func TestTriesShareAResponse(t *testing.T) {
 		s.requirePlaces(other)
 	})
 }
+
+// A call that is admitted as it gives up never sends its join.
+func TestCallThatLeavesBeforeItsJoinFreesTheName(t *testing.T) {
+	play(t, func(s *scene) {
+		s.giveUp(s.ask(writer))
+		require.True(s, s.idle())
+	})
+}
+
+func TestCallIsServedBesideAPlaceThatIsLeaving(t *testing.T) {
+	play(t, func(s *scene) {
+		first, second := s.queue(reader), s.queue(reader)
+		s.giveUp(first)
+		s.reachHead(second.place)
+		s.requireHolders(second)
+	})
+}
+
+// Otherwise two goroutines would send the join of one place.
+func TestCallThatSendsItsJoinKeepsItsPlace(t *testing.T) {
+	play(t, func(s *scene) {
+		first, second := s.ask(reader), s.ask(reader)
+		s.findBusy(second.place)
+		s.reachHead(second.place)
+		s.requireHolders(second)
+		s.requirePlaces(first)
+	})
+}

@@ -19,6 +19,7 @@ func TestHistory(t *testing.T) {
 		h.add(strconv.Itoa(i), false, true, 30)
 	}
 	require.EqualValues(t, 10, h.doubtfulUpTo("first", false, true))
+	require.EqualValues(t, 10, h.doubtfulUpTo("first", false, false))
 	for i := range 10 * maxRemembered {
 		h.add("later "+strconv.Itoa(i), false, true, 40)
 	}

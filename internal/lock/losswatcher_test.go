@@ -45,6 +45,15 @@ func TestLossWatcher_ErrLooksAtTheTicket(t *testing.T) {
 	}), ErrKeyDeleted)
 }
 
+// The ticket ends after a handle has looked at it, but before its watcher is on the ticket's list.
+func TestLossWatcher_OfATicketThatHasJustEnded(t *testing.T) {
+	ended := &heldTicket{}
+	ended.end()
+	w := newParticipant(openSession(t), "lock").watchForLoss(ended, nil, 0)
+	defer w.stop(ErrLockReleased)
+	require.True(t, isDone(w.ctx))
+}
+
 func TestLossWatcher_ContextsEndBeforeTheDeletion(t *testing.T) {
 	s := openSession(t)
 
