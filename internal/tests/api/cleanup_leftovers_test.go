@@ -39,19 +39,23 @@ func TestLeftovers_GoWithTheNextCall(t *testing.T) {
 func TestLeftovers_UnderAReservedKey(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		p := s.process("process")
-		open := func() holder { return viaSession(permitOf(1))(t, p, "lock") }
-		first, second := open(), open()
-		require.NoError(t, first.take(t.Context()))
-		join, _ := p.sent()
-		var waiter *etcdtest.Call
-		p.setGateway(func(_ context.Context, release *pb.TxnRequest) error {
-			p.setGateway(nil)
-			s.repeat([]*pb.TxnRequest{release, join[0]})
-			waiter = startBlocked(t, t.Context(), second.take)
-			return nil
-		})
-		require.NoError(t, first.giveBack(t.Context()))
-		require.NoError(t, promptly(t, waiter))
+		adopted := session(t, p.client, concurrency.WithLease(granted(t, s.outside, 60)))
+		for _, own := range []*concurrency.Session{session(t, p.client), adopted} {
+			first, second := permitOf(1)(own, "lock"), permitOf(1)(own, "lock")
+			p.sent()
+			require.NoError(t, first.take(t.Context()))
+			join, _ := p.sent()
+			var waiter *etcdtest.Call
+			p.setGateway(func(_ context.Context, release *pb.TxnRequest) error {
+				p.setGateway(nil)
+				s.repeat([]*pb.TxnRequest{release, join[0]})
+				waiter = startBlocked(t, t.Context(), second.take)
+				return nil
+			})
+			require.NoError(t, first.giveBack(t.Context()))
+			require.NoError(t, promptly(t, waiter))
+			require.NoError(t, second.giveBack(t.Context()))
+		}
 	})
 }
 
@@ -202,5 +206,19 @@ func TestLeftovers_NewerTicketOfASuccessorStays(t *testing.T) {
 		require.NoError(t, former.Unlock(t.Context()))
 		s.Sleep(time.Minute)
 		require.Len(t, etcdtest.Keys(t, s.outside, "lock/"), 1)
+	})
+}
+
+// A leftover need not block the call that finds it, but it blocks the writers of other processes.
+func TestLeftovers_GoWithACallOfAnyKind(t *testing.T) {
+	t.Parallel()
+	eachLock(t, append(slices.Clone(allKinds), threePermitsKind), func(t *testing.T, l *lockTest, h holder) {
+		for _, left := range []func(*concurrency.Session, string) holder{readerOf, permitOf(3), multiMutexOf} {
+			l.plantLeftover(t, left)
+			require.NoError(t, within(t, time.Second, func() error { return h.take(t.Context()) }))
+			require.NoError(t, h.giveBack(t.Context()))
+			etcdtest.Settle()
+			require.Empty(t, l.sessionKeys(t))
+		}
 	})
 }

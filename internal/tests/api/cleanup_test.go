@@ -314,3 +314,33 @@ func TestCleanup_DoesNotFloodSlowServer(t *testing.T) {
 		require.Zero(t, f.KV())
 	})
 }
+
+// An eviction has another key read once, long before the next read for the late join is due.
+func TestCleanup_LateJoinAfterAnEvictionElsewhere(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		kv := l.delayJoin(nil)
+		giveUp(t, l, kv)
+		time.Sleep(time.Minute)
+		other := concurrency.NewMutex(l.session, "other")
+		require.NoError(t, other.Lock(t.Context()))
+		l.delete(t, other.Key())
+		require.NoError(t, other.Unlock(t.Context()))
+		time.Sleep(time.Second)
+
+		require.True(t, kv.land(t).Succeeded)
+		time.Sleep(2 * time.Minute)
+		require.Empty(t, l.sessionKeys(t))
+	})
+}
+
+// The session has lent its lease to another session of its client, which has ended since.
+func TestCleanup_GoesOnBesideAnOrphanedHeir(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		l.name = prefix(t) // all servers in virtual time grant the same lease IDs
+		session(t, l.client, concurrency.WithLease(l.session.Lease())).Orphan()
+		l.givesUp(t, 1, l.handle().Lock)
+		l.waitCleanedUp(t)
+	})
+}

@@ -102,6 +102,35 @@ func (l *lockTest) delete(tb testing.TB, key string) {
 	require.EqualValues(tb, 1, resp.Deleted)
 }
 
+// put puts a key with the outside client.
+func (l *lockTest) put(tb testing.TB, key string, lease clientv3.LeaseID) {
+	tb.Helper()
+	_, err := l.outside.Put(context.Background(), key, "", clientv3.WithLease(lease))
+	require.NoError(tb, err)
+}
+
+// exists reports whether etcd has the key.
+func (l *lockTest) exists(tb testing.TB, key string) bool {
+	tb.Helper()
+	return l.isTrue(tb, clientv3.Compare(clientv3.Version(key), ">", 0))
+}
+
+// plantLeftover puts a key that a handle of the session could have left, and returns it. The kind has to have keys with a
+// suffix. No later handle gets the same key.
+func (l *lockTest) plantLeftover(tb testing.TB, kind func(*concurrency.Session, string) holder) string {
+	tb.Helper()
+	h := kind(l.session, "model")
+	require.NoError(tb, h.take(tb.Context()))
+	key := withHighIndex(l.name + strings.TrimPrefix(h.Key(), "model"))
+	require.NoError(tb, h.giveBack(tb.Context()))
+
+	l.put(tb, key, l.session.Lease())
+	return key
+}
+
+// withHighIndex returns a key with a suffix as the same client would have put it while many others were in use.
+func withHighIndex(key string) string { return key[:len(key)-2] + "ff" }
+
 // owns reports whether IsOwner of a handle is true in a transaction.
 func (l *lockTest) owns(tb testing.TB, m *concurrency.Mutex) bool {
 	tb.Helper()

@@ -168,6 +168,11 @@ var (
 	allKinds = slices.Concat(handleKinds, locksKinds)
 	// tryKinds can be acquired without waiting.
 	tryKinds = kindsExcept(electionKind.name)
+	// unwrappedKinds work on any client.
+	unwrappedKinds = kindsExcept(wrappedMutexKind.name, wrappedLocksKind.name)
+
+	// threePermitsKind is in none of the lists. Unlike one permit, it can hold behind other keys, and waits in its own way.
+	threePermitsKind = lockKind{name: "ThreePermits", handle: permitOf(3), shared: true}
 )
 
 func kindsExcept(names ...string) []lockKind {
