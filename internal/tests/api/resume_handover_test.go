@@ -3,6 +3,8 @@ package api_test
 import (
 	"context"
 	"fmt"
+	"path"
+	"strconv"
 	"testing"
 	"time"
 
@@ -44,14 +46,24 @@ func eachHandOver(t *testing.T, test func(t *testing.T, p predecessor)) {
 				l.name = prefix(t) // all servers in virtual time grant the same lease IDs
 				l.session = session(t, l.client, opts...)
 				l.mutex = l.handle()
-				p := predecessor{l, l.session.Lease(), cancel}
+				p := predecessor{l, leaseInKey(t, l.mutex), cancel}
 				if h.orphans {
 					p.end = l.session.Orphan
+				} else if !h.adopted {
+					l.session.Lease() // nothing else tells such a session that others may know its lease
 				}
 				test(t, p)
 			})
 		})
 	}
+}
+
+// leaseInKey returns the lease of a handle without asking its session.
+func leaseInKey(t *testing.T, m *concurrency.Mutex) clientv3.LeaseID {
+	guard := m.IsOwner()
+	id, err := strconv.ParseInt(path.Base(string(guard.KeyBytes())), 16, 64)
+	require.NoError(t, err)
+	return clientv3.LeaseID(id)
 }
 
 // successor returns a session on the lease with another client.

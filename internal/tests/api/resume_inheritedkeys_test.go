@@ -2,13 +2,17 @@ package api_test
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"maps"
+	"runtime"
 	"strconv"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -155,5 +159,79 @@ func TestInheritedKeys_RefusedReadFailsAWaiter(t *testing.T) {
 		require.NoError(t, err)
 		time.Sleep(time.Second)
 		require.ErrorIs(t, promptly(t, waiter), errRateLimit)
+	})
+}
+
+// inherit puts a key of the lease of l.session, orphans that session, and returns its heir. The key is formatted with the ID.
+func (l *lockTest) inherit(t *testing.T, format string) (heir *concurrency.Session, key string) {
+	lease := l.session.Lease()
+	l.session.Orphan()
+	key = fmt.Sprintf(format, lease)
+	l.put(t, key, lease)
+	return session(t, l.outside, concurrency.WithLease(lease)), key
+}
+
+// The client of the predecessor is still open, but no longer uses the key.
+func TestInheritedKeys_OfAnOpenClientDoNotBlockTheirHeir(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		name := prefix(t)
+		heir, _ := l.inherit(t, name+"/~r/%x/suffix")
+		require.NoError(t, concurrency.NewMutex(heir, name).TryLock(t.Context()))
+		runtime.KeepAlive(l.session)
+	})
+}
+
+func TestInheritedKeys_GoWithAWaiterThatGivesUp(t *testing.T) {
+	t.Parallel()
+	eachLock(t, []lockKind{mutexKind, electionKind, localMutexKind}, func(t *testing.T, l *lockTest, _ holder) {
+		l.name = prefix(t)
+		l.held(t)
+		heir, key := l.inherit(t, l.name+"/%x")
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.ErrorIs(t, l.kind.handle(heir, l.name).take(ctx), context.DeadlineExceeded)
+		require.False(t, l.exists(t, key))
+	})
+}
+
+func TestInheritedKeys_MayVanishBeforeTheyAreRead(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		l.name = prefix(t)
+		lease := granted(t, l.outside, 60)
+		inherited := fmt.Sprintf("%s/%x/suffix", l.name, lease)
+		l.put(t, inherited, lease)
+		heir := session(t, l.client, concurrency.WithLease(lease))
+
+		l.faults.Before(fault.Get, 1, func() { l.delete(t, inherited) })
+		require.NoError(t, concurrency.NewMutex(heir, l.name).Lock(t.Context()))
+	})
+}
+
+// Without the revision, the session couldn't tell the inherited keys, and would wait behind them.
+func TestInheritedKeys_NoSessionWithoutTheRevision(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		l.deny(fault.Txn)
+		_, err := concurrency.NewSession(l.client, concurrency.WithLease(granted(t, l.outside, 60)))
+		require.ErrorIs(t, err, rpctypes.ErrPermissionDenied)
+	})
+}
+
+// The search for inherited keys meets one that a cleanup is deleting already.
+func TestInheritedKeys_TryLockDuringACleanup(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		l.name = prefix(t)
+		heir := session(t, l.client, concurrency.WithLease(granted(t, l.outside, 60)))
+		theirs, ours := readerOf(session(t, l.outside), l.name), readerOf(heir, l.name)
+		require.NoError(t, errors.Join(theirs.take(t.Context()), ours.take(t.Context())))
+		cleanup := l.faults.Hold(fault.Txn, 1)
+		require.Equal(t, context.Canceled, ours.giveBack(cancelled()))
+		requireClosed(t, cleanup.Reached(), "the cleanup")
+
+		require.Equal(t, concurrency.ErrLocked, concurrency.NewMutex(heir, l.name).TryLock(t.Context()))
 	})
 }
