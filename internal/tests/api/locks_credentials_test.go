@@ -102,6 +102,7 @@ func TestCredentials_PlaceIsLostDuringTheProof(t *testing.T) {
 		require.NoError(t, rival.Release(t.Context()))
 		require.NoError(t, heir.Wait(t))
 		require.Greater(t, token, rival.Token())
+		require.NoError(t, p.try(t))
 	})
 }
 
@@ -151,5 +152,19 @@ func TestCredentials_PlaceIsLostDuringAnEarlyProof(t *testing.T) {
 		etcdtest.RequireBlocked(t, call)
 		require.NoError(t, rival.Release(t.Context()))
 		require.NoError(t, call.Wait(t))
+	})
+}
+
+func TestCredentials_EarlyProofWithoutASessionTimesOut(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process", concurrency.WithTTL(5))
+		held := mustAcquire(t, p.Locks, "lock")
+		require.ErrorIs(t, p.try(t), concurrency.ErrLocked)
+		p.network.Stall(20 * time.Second)
+		<-held.Ctx().Done()
+
+		ctx, cancel := context.WithTimeout(asUser(t, "guest"), 5*time.Second)
+		defer cancel()
+		require.ErrorIs(t, p.Do(ctx, "lock", noWork), context.DeadlineExceeded)
 	})
 }

@@ -255,3 +255,16 @@ func TestPlaces_HandOverToNobodyLeavesNoKey(t *testing.T) {
 		}
 	})
 }
+
+// Readers that keep failing get the next turn, but only if one of them is left.
+func TestPlaces_WriterIsServedAfterAllReadersHaveGivenUp(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		held := mustAcquire(t, s.Locks, "lock")
+		for range 20 {
+			requireNotAcquired(t, s.Do(t.Context(), "lock", noWork, concurrency.Shared(), concurrency.MaxWait(0)), concurrency.ErrLocked)
+		}
+		writer := s.start("lock")
+		require.NoError(t, held.Release(t.Context()))
+		require.NoError(t, promptly(t, writer))
+	})
+}

@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
@@ -123,5 +124,55 @@ func TestLocks_WaiterDeletesItsKeyOnALostSession(t *testing.T) {
 		s.Sleep(10 * time.Second)
 		require.NoError(t, held.Release(t.Context()))
 		require.NoError(t, promptly(t, waiter))
+	})
+}
+
+func TestLocks_WaiterOfAnOrphanedSessionGetsANewOne(t *testing.T) {
+	t.Parallel()
+	eachLock(t, locksKinds, func(t *testing.T, l *lockTest, h holder) {
+		rival := l.held(t)
+		waiter := startBlocked(t, t.Context(), h.take)
+		l.session.Orphan()
+		require.NoError(t, rival.Unlock(t.Context()))
+		require.NoError(t, waiter.Wait(t))
+		require.NoError(t, h.Ctx().Err())
+		require.True(t, l.isTrue(t, h.owns()))
+	})
+}
+
+func TestLocks_CloseCancelsTheReadersThatAreLeft(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		var readers []*concurrency.Held
+		for range 4 {
+			readers = append(readers, mustAcquire(t, s.Locks, "lock", concurrency.Shared()))
+		}
+		require.NoError(t, errors.Join(readers[0].Release(t.Context()), readers[3].Release(t.Context())))
+
+		require.Equal(t, context.Canceled, s.Close(cancelled()))
+		for _, left := range readers[1:3] {
+			require.ErrorIs(t, context.Cause(left.Ctx()), concurrency.ErrClosed)
+		}
+	})
+}
+
+// A slow hook keeps the call between getting the lock and starting its work.
+func TestLocks_CloseCancelsWorkThatIsAboutToBegin(t *testing.T) {
+	slow := &concurrency.Trace{Joined: func(concurrency.LineEvent) { time.Sleep(500 * time.Millisecond) }}
+	runService(t, func(t *testing.T, s *service) {
+		startBlocked(t, t.Context(), func(ctx context.Context) error {
+			return s.Do(ctx, "lock", func(ctx context.Context, _ *concurrency.Held) error {
+				<-ctx.Done()
+				return nil
+			})
+		})
+		require.NoError(t, within(t, time.Second, func() error { return s.Close(context.Background()) }))
+	}, concurrency.WithTrace(slow))
+}
+
+func TestLocks_LendsNoSessionAfterClose(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		require.NoError(t, s.Close(t.Context()))
+		_, err := s.Session(t.Context())
+		require.ErrorIs(t, err, concurrency.ErrClosed)
 	})
 }
