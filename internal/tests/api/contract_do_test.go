@@ -410,3 +410,42 @@ func requireNotReleased(t *testing.T, reason, err error) {
 	require.ErrorIs(t, err, concurrency.ErrNotReleased)
 	require.ErrorIs(t, err, reason)
 }
+
+// ErrNotReleased says that the work has succeeded under the lock.
+func TestDo_UnconfirmedReleaseHidesNoFailure(t *testing.T) {
+	t.Parallel()
+	for name, work := range map[string]func(*testing.T, *lockTest, holder) error{
+		"the work fails": func(*testing.T, *lockTest, holder) error { return errWork },
+		"the lock is lost": func(t *testing.T, l *lockTest, h holder) error {
+			l.delete(t, h.Key())
+			etcdtest.Settle()
+			return nil
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
+				ctx, cancel := context.WithCancel(t.Context())
+				err := h.during(ctx, func(context.Context) error {
+					defer cancel()
+					defer l.faults.Hold(fault.Txn, 1)
+					return work(t, l, h)
+				})
+				require.Error(t, err)
+				require.NotErrorIs(t, err, concurrency.ErrNotReleased)
+			})
+		})
+	}
+}
+
+// A bare context.Canceled would say that the work may not have run.
+func TestDo_ClientIsClosedDuringTheRelease(t *testing.T) {
+	t.Parallel()
+	eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
+		l.faults.Hold(fault.Txn, 2)
+		do := startBlocked(t, t.Context(), func(ctx context.Context) error {
+			return h.during(ctx, func(context.Context) error { return nil })
+		})
+		l.client.Close()
+		requireNotReleased(t, context.Canceled, do.Wait(t))
+	})
+}

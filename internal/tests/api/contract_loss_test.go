@@ -208,3 +208,36 @@ func TestHold_ReleaseOvertakenByACleanup(t *testing.T) {
 		require.NoError(t, do.Wait(t))
 	})
 }
+
+// All calls of Lock share one hold, even if that was released and acquired anew while a Do kept the key.
+func TestHold_AnyUnlockEndsTheLatestLock(t *testing.T) {
+	t.Parallel()
+	mutexKind.run(t, func(t *testing.T, l *lockTest, h holder) {
+		require.NoError(t, h.during(t.Context(), func(ctx context.Context) error {
+			early := l.handle()
+			return errors.Join(early.Lock(ctx), l.mutex.Lock(ctx), l.mutex.Unlock(ctx), l.mutex.Lock(ctx), early.Unlock(ctx))
+		}))
+		require.NoError(t, l.rival(t).TryLock(t.Context()))
+	})
+}
+
+// A slow hook keeps the call between the response that shows the session as the holder, and its return.
+func TestHold_SiblingReleasesBeforeTheCallReturns(t *testing.T) {
+	t.Parallel()
+	eachLock(t, upstreamKinds, func(t *testing.T, l *lockTest, _ holder) {
+		slow := &concurrency.Trace{Joined: func(concurrency.LineEvent) { time.Sleep(100 * time.Millisecond) }}
+		s, first := l.kind.open(t, l.client, l.name, concurrency.WithTrace(slow))
+		require.NoError(t, first.take(t.Context()))
+		rival := l.rival(t)
+		rivalLocks := startBlocked(t, t.Context(), rival.Lock)
+
+		second := etcdtest.Go(func() error { return l.kind.handle(s, l.name).take(t.Context()) })
+		time.Sleep(50 * time.Millisecond)
+		require.NoError(t, first.giveBack(t.Context()))
+		require.NoError(t, rivalLocks.Wait(t))
+		etcdtest.RequireBlocked(t, second)
+
+		require.NoError(t, rival.Unlock(t.Context()))
+		require.NoError(t, second.Wait(t))
+	})
+}

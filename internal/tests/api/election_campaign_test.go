@@ -3,6 +3,7 @@ package api_test
 import (
 	"context"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -13,6 +14,7 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 func TestElection_ResignWithdrawsACampaign(t *testing.T) {
@@ -81,5 +83,48 @@ func TestProclaim_DuringACampaignReturnsARefusedRead(t *testing.T) {
 		require.NoError(t, leader.Resign(t.Context()))
 		require.NoError(t, campaign.Wait(t))
 		b.leads(t, b.election, "old")
+	})
+}
+
+// A second Campaign of a candidate reads the queue, and then writes its value with a request of its own.
+func TestElection_CampaignAgainMeetsAFault(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		inject func(t *testing.T, l *lockTest, key string)
+		want   error
+	}{
+		"the read is refused":          {func(_ *testing.T, l *lockTest, _ string) { l.deny(fault.Get) }, rpctypes.ErrPermissionDenied},
+		"the write loses its response": {func(_ *testing.T, l *lockTest, _ string) { l.faults.LoseAnswer(fault.Txn, 2, nil) }, nil},
+		"the key is deleted before the write": {func(t *testing.T, l *lockTest, key string) {
+			l.faults.Before(fault.Txn, 2, func() { l.delete(t, key) })
+		}, concurrency.ErrSessionExpired},
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtualLockTest(t, func(t *testing.T, l *lockTest) {
+				leader := l.held(t)
+				startBlocked(t, t.Context(), leadershipOf(l.session, l.name).take)
+				l.network.SetRoundTrip(virtual.RoundTrip{Min: 10 * time.Millisecond, Max: 10 * time.Millisecond})
+
+				c.inject(t, l, l.sessionKeys(t)[0])
+				again := etcdtest.Go(func() error { return concurrency.NewElection(l.session, l.name).Campaign(t.Context(), "new") })
+				time.Sleep(time.Second)
+				require.NoError(t, leader.Unlock(t.Context()))
+				require.Equal(t, c.want, promptly(t, again))
+			})
+		})
+	}
+}
+
+func TestElection_ResignWaitsForNoLaterCampaign(t *testing.T) {
+	t.Parallel()
+	electionKind.run(t, func(t *testing.T, l *lockTest, h holder) {
+		l.held(t)
+		startBlocked(t, t.Context(), h.take)
+		deletion := l.faults.Hold(fault.Txn, 1)
+		resign := etcdtest.Go(func() error { return h.giveBack(t.Context()) })
+		requireClosed(t, deletion.Reached(), "the deletion")
+
+		startBlocked(t, t.Context(), h.take)
+		require.NoError(t, promptly(t, resign))
 	})
 }

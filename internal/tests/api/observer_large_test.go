@@ -241,3 +241,35 @@ func TestLargeElection_RestoreDuringAChangeOfLeader(t *testing.T) {
 		a.requireSeen("back")
 	})
 }
+
+// An observer keeps only the first candidates. A watch that catches up may bring the deletion of a later one.
+func TestLargeElection_GrowsAndShrinksInOneResponse(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		faults, opts := fault.Intercept()
+		defer faults.Clear()
+		c, _ := b.Client("observer", opts...)
+		s, err := concurrency.NewSession(c)
+		require.NoError(t, err)
+		defer s.Close()
+
+		a := &audience{Bubble: b}
+		a.outside, _ = b.Client("outside")
+		a.put(0, "0")
+		firstRead := faults.HoldAnswer(fault.Txn, 1)
+		leaders := concurrency.NewElection(s, "e").Observe(t.Context())
+		requireClosed(t, firstRead.Reached(), "the leader is read")
+
+		for n := 1; n < 20; n++ {
+			a.put(n, fmt.Sprint(n))
+		}
+		a.remove(19)
+		firstRead.Open()
+		require.Equal(t, "0", string((<-leaders).Kvs[0].Value))
+
+		a.Sleep(time.Second)
+		a.remove(0)
+		require.Equal(t, "1", string((<-leaders).Kvs[0].Value))
+	})
+}

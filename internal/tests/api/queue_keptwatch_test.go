@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -92,4 +93,19 @@ func TestWaiter_WithoutAKeptWatchDoesNotPoll(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The session has a watch of the whole queue, but the waiter has read only the end of that.
+func TestKeptWatch_LetsAPermitComeFromFarBack(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		permit := permitOf(2)(session(t, s.client), "lock")
+		writer := mustAcquire(t, s.Locks, "lock")
+		near := startBlocked(t, t.Context(), permit.take)
+		require.NoError(t, errors.Join(writer.Release(t.Context()), near.Wait(t), permit.giveBack(t.Context())))
+
+		leave := s.crowd()
+		far := startBlocked(t, t.Context(), permit.take)
+		leave()
+		require.NoError(t, promptly(t, far))
+	})
 }

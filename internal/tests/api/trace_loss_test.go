@@ -59,6 +59,18 @@ func TestLost_IsReportedHoweverTheHolderLetsGo(t *testing.T) {
 	}
 }
 
+func TestLost_IsReportedIfOnlyTheReleaseFindsIt(t *testing.T) {
+	t.Parallel()
+	eachLock(t, allKinds, func(t *testing.T, l *lockTest, _ holder) {
+		r, trace := ends()
+		_, h := l.kind.open(t, l.client, l.name, trace)
+		require.NoError(t, h.take(t.Context()))
+		l.delete(t, h.Key())
+		l.releaseLost(t, h)
+		require.Equal(t, concurrency.ErrKeyDeleted, r.one(t, "Lost").line.Err)
+	})
+}
+
 // Only the release finds the key gone, and the session is closed while it asks why.
 func TestLost_IsReportedIfTheSessionClosesDuringTheRelease(t *testing.T) {
 	t.Parallel()
