@@ -18,7 +18,7 @@ type refusal struct {
 }
 
 func (w *worker) noteRefusal(c call, record history.Call, err error) {
-	if !errors.Is(err, concurrency.ErrLocked) {
+	if !errors.Is(err, concurrency.ErrLocked) || strings.HasPrefix(c.name, handed) { // such work checks itself
 		return
 	}
 	if !w.Plan.exact() { // the auditor may see a key only after the call

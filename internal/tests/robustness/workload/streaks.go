@@ -24,6 +24,9 @@ func (w *worker) streaks(ctx context.Context) {
 	if w.who.Client%2 == 1 {
 		defer w.closeSession()
 		w.takeFreeLocks(ctx, func() bool { return w.reopen(ctx) }, func(caller *worker, name string) {
+			if caller.rnd.IntN(16) == 0 {
+				caller.interject(ctx)
+			}
 			caller.takeOnce(ctx, w.session, name, false)
 		})
 		return
@@ -33,6 +36,13 @@ func (w *worker) streaks(ctx context.Context) {
 	w.takeFreeLocks(ctx, func() bool { return true }, func(caller *worker, name string) {
 		caller.useService(ctx, w.service, newRequest(name, "", w.Now()), false)
 	})
+}
+
+// interject takes a lock of all nodes with one of the kinds that must send no short join, and that end no streak.
+func (w *worker) interject(ctx context.Context) {
+	caller := &worker{Node: w.Node, rnd: w.rnd, index: w.index, session: w.session}
+	caller.habit = &habit{hold: w.habit.hold, limit: w.Plan.ShortestTTL() / 16, once: true}
+	pick(w.rnd, []func(context.Context){caller.several, caller.several, caller.readShared, caller.permit})(ctx)
 }
 
 // takeFreeLocks takes locks that nobody else wants, several at a time, until the faults are over. Now and then one is a

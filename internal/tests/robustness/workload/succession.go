@@ -42,7 +42,9 @@ func (w *worker) useLockService(ctx context.Context) {
 		}
 		Pause(ctx, w.holdTime())
 		w.judgedIf("succession", !abandoned[token])
-		if w.lostWithItsLeaseAlive(caller.Lease(), key, token) && !abandoned[token] {
+		// etcd's lock service releases by deleting the key.
+		lost := w.deletedWithItsLeaseAlive(caller.Lease(), []clientv3.Cmp{created(key, token)}, clientv3.OpDelete(key))
+		if lost && !abandoned[token] {
 			replica.violate("succession", "the key %q with token %d, which a caller of the lock service held, was deleted", key, token)
 		}
 	}
@@ -79,16 +81,24 @@ func (w *worker) requestLock(ctx context.Context, replica *Node, lease clientv3.
 	return key, token, err
 }
 
-// lostWithItsLeaseAlive releases a lock as etcd's lock service does, and reports whether its key had been deleted.
-func (w *worker) lostWithItsLeaseAlive(lease clientv3.LeaseID, key string, token int64) bool {
+// deletedWithItsLeaseAlive reports whether the key of a lock was deleted although its lease lives. If the key exists, as the
+// guards show, it applies the operations.
+func (w *worker) deletedWithItsLeaseAlive(lease clientv3.LeaseID, guards []clientv3.Cmp, then ...clientv3.Op) bool {
 	ctx, cancel := operatorContext()
 	defer cancel()
-	resp, err := w.Operator.Txn(ctx).If(created(key, token)).Then(clientv3.OpDelete(key)).Commit()
+	resp, err := w.Operator.Txn(ctx).If(guards...).Then(then...).Commit()
 	if err != nil || resp.Succeeded {
 		return false
 	}
 	status, err := w.Operator.TimeToLive(ctx, lease)
 	return err == nil && status.TTL >= 0
+}
+
+// revokeHanded revokes a lease that has changed hands. After an error it expires.
+func (w *worker) revokeHanded(lease clientv3.LeaseID) {
+	ctx, cancel := operatorContext()
+	defer cancel()
+	_, _ = w.Operator.Revoke(ctx, lease)
 }
 
 // handLeadershipOn passes a lease from node to node, and with it a leadership.
@@ -98,11 +108,7 @@ func (w *worker) handLeadershipOn(ctx context.Context) {
 		return
 	}
 	name, lease, node := w.handedName(), former.Lease(), w.Node
-	defer func() {
-		ctx, cancel := operatorContext()
-		defer cancel()
-		_, _ = w.Operator.Revoke(ctx, lease) // after an error it expires
-	}()
+	defer w.revokeHanded(lease)
 	e := concurrency.NewElection(former, name)
 	for range 1 + w.rnd.IntN(4) {
 		node = w.otherNode(node, w.Node)
