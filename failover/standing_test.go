@@ -5,6 +5,7 @@ import (
 	"runtime"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 	"weak"
 
@@ -88,6 +89,9 @@ func TestStandingStream_OutlastsTheCopyThatHasOpenedIt(t *testing.T) {
 		other := c.clientWith(nil, withCredentials)
 		require.NoError(t, other.Close())
 		etcdtest.Settle()
+
+		// A goroutine has read *tenant when the brief session ended. Only Wait orders that read before the write, a sleep doesn't.
+		synctest.Wait()
 		*tenant = *other //nolint:govet // see copyOf
 
 		session, err := concurrency.NewSession(client, concurrency.WithTTL(10))
