@@ -128,3 +128,16 @@ func TestElection_ResignWaitsForNoLaterCampaign(t *testing.T) {
 		require.NoError(t, promptly(t, resign))
 	})
 }
+
+func TestProclaim_BeforeTheFirstCandidateHasJoined(t *testing.T) {
+	t.Parallel()
+	virtualElectionTest(t, func(t *testing.T, b *electionFixture) {
+		join := b.faults.Hold(fault.Txn, 1)
+		campaign := startBlocked(t, t.Context(), func(ctx context.Context) error { return b.election.Campaign(ctx, "old") })
+		require.Equal(t, concurrency.ErrElectionNotLeader, b.election.Proclaim(t.Context(), "new"))
+
+		join.Open()
+		require.NoError(t, campaign.Wait(t))
+		b.leads(t, b.election, "old")
+	})
+}

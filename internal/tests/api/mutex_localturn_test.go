@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -87,5 +88,38 @@ func TestLocalMutex_WaiterGivesUpJustAtItsTurn(t *testing.T) {
 			require.Empty(t, l.sessionKeys(t))
 			require.NoError(t, m.TryLock(t.Context()))
 		}
+	})
+}
+
+// Any goroutine may unlock a shared handle, even before the one that has got the lock wakes up.
+func TestLocalMutex_DoKnowsThatItsTurnIsOverBeforeItsWork(t *testing.T) {
+	runPassingOn(t, nil, func(t *testing.T, _ *lockTest, m *concurrency.LocalMutex) {
+		ctx := hookedContext{t.Context(), sync.OnceFunc(func() {
+			next := startBlocked(t, t.Context(), m.Lock)
+			require.NoError(t, errors.Join(m.Unlock(t.Context()), m.Unlock(t.Context())))
+			require.NoError(t, next.Wait(t))
+		})}
+		require.ErrorIs(t, m.Do(ctx, func(ctx context.Context) error {
+			assert.Error(t, ctx.Err(), "the work runs beside the next holder")
+			return nil
+		}), concurrency.ErrLockReleased)
+		require.NoError(t, m.Ctx().Err(), "the next holder keeps the lock")
+	})
+}
+
+// The session that has acquired the lock in etcd shares the lease, and lives on.
+func TestLocalMutex_CtxEndsWithTheSessionOfItsHolder(t *testing.T) {
+	runPassingOn(t, nil, func(t *testing.T, l *lockTest, m *concurrency.LocalMutex) {
+		second := session(t, l.client, concurrency.WithLease(l.session.Lease()))
+		theirs := concurrency.NewLocalMutex(second, l.name)
+		next := startBlocked(t, t.Context(), theirs.Lock)
+		require.NoError(t, m.Unlock(t.Context()))
+		require.NoError(t, next.Wait(t))
+		owned := theirs.Ctx()
+
+		var atRevocation error
+		l.faults.Before(fault.Revoke, 1, func() { atRevocation = owned.Err() })
+		require.NoError(t, second.Close())
+		require.Error(t, atRevocation, "a rival can get the lock before its holder is told")
 	})
 }
