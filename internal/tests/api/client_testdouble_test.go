@@ -10,8 +10,10 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 // keepAliveDouble implements only Grant and KeepAlive. Its other methods panic.
@@ -106,4 +108,44 @@ func TestSession_TestDoubleNeedsOneWayToRenew(t *testing.T) {
 			})
 		}
 	}
+}
+
+// Only a response that is wholly empty comes from a stub.
+func TestSession_TestDoubleReportsThatTheLeaseIsGone(t *testing.T) {
+	for name, renewal := range map[string]clientv3.LeaseKeepAliveResponse{
+		"with its ID":            {ID: 1},
+		"with a negative TTL":    {TTL: -1},
+		"with a server's header": {ResponseHeader: &pb.ResponseHeader{ClusterId: 1}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c, double := clientWithDouble(t)
+			c.Lease = stubbedDouble{double, renewal}
+			s, err := concurrency.NewSession(c)
+			require.NoError(t, err, name)
+			time.Sleep(s.TTL() / 2)
+			require.Equal(t, concurrency.ErrLeaseGone, context.Cause(s.Ctx()), name)
+		})
+	}
+}
+
+// A session on a double doesn't look for inherited keys, so it would wait behind them for good.
+func TestSession_ServerWithoutAClusterIDIsNoTestDouble(t *testing.T) {
+	t.Parallel()
+	omit := func(ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		err := invoke(ctx, method, req, resp, cc, opts...)
+		if status, ok := resp.(*pb.LeaseTimeToLiveResponse); ok && err == nil {
+			status.Header = &pb.ResponseHeader{Revision: status.Header.Revision}
+		}
+		return err
+	}
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, killed, _ := remote(b)
+		former := session(t, killed)
+		require.NoError(t, concurrency.NewRWMutex(former, "lock").RLock(t.Context()))
+		require.NoError(t, killed.Close())
+
+		c, _ := b.Client("restarted", grpc.WithChainUnaryInterceptor(omit))
+		heir := session(t, c, concurrency.WithLease(former.Lease()))
+		require.NoError(t, concurrency.NewMutex(heir, "lock").TryLock(t.Context()))
+	})
 }

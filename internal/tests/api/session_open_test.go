@@ -193,3 +193,17 @@ func TestNewSession_LateGrantRevivesNoLease(t *testing.T) {
 		}
 	})
 }
+
+// Nobody could ever release the locks that the lease has, or stop its renewals.
+func TestNewSession_ThatFailsLetsAGivenLeaseExpire(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		id := granted(t, l.outside, 10)
+		l.deny(fault.Txn)
+		_, err := concurrency.NewSession(l.client, concurrency.WithLease(id))
+		require.ErrorIs(t, err, rpctypes.ErrPermissionDenied)
+
+		time.Sleep(15 * time.Second)
+		require.False(t, lives(t, l.outside, id))
+	})
+}
