@@ -13,9 +13,11 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -110,5 +112,100 @@ func TestSweeper_RefusedKeyHidesNoOther(t *testing.T) {
 		s.Sleep(10 * time.Second)
 		require.NotZero(t, refusals.Load())
 		require.Empty(t, etcdtest.Keys(t, s.outside, "lock/"))
+	})
+}
+
+// A program resumes an election with the key of another session, and with a revision that is too high. Its Resign finds
+// that ticket gone and an older one in its place, as after a restore.
+func TestSweeper_SparesTheOlderTicketOfAnotherSession(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		leader := l.held(t)
+		e := concurrency.ResumeElection(l.session, l.name+"/", leader.Key(), leader.Rev()+1)
+		require.Equal(t, context.Canceled, e.Resign(cancelled()))
+		time.Sleep(time.Second) // the cleanup ends, and the session forgets that the revision was only a claim
+		require.NoError(t, e.Resign(t.Context()))
+		time.Sleep(time.Second)
+		require.True(t, l.owns(t, leader))
+	})
+}
+
+// Each eviction has another key read, which must not use up the reads for the late join.
+func TestSweeper_FindsALateJoinAfterManyReadsOfAnotherKey(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		join := l.delayJoin(nil)
+		giveUp(t, l, join)
+		other := concurrency.NewMutex(l.session, "other")
+		for range 20 {
+			require.NoError(t, other.Lock(t.Context()))
+			l.delete(t, other.Key())
+			require.NoError(t, other.Unlock(t.Context()))
+			time.Sleep(time.Second)
+		}
+
+		require.True(t, join.land(t).Succeeded)
+		time.Sleep(time.Minute)
+		require.Empty(t, l.sessionKeys(t))
+	})
+}
+
+// loseJoins makes calls for the names give up together, while their joins are held on the way to the server.
+func (l *lockTest) loseJoins(t *testing.T, names ...string) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	joins := l.faults.HoldAll(fault.Txn)
+	defer joins.Open()
+	together(len(names), func(i int) {
+		assert.Equal(t, context.DeadlineExceeded, concurrency.NewRWMutex(l.session, names[i]).Lock(ctx))
+	})
+}
+
+// landJoin does what a join of [lockTest.loseJoins] would do if it arrived now.
+func (l *lockTest) landJoin(t *testing.T, name string) {
+	l.put(t, fmt.Sprintf("%s/%x", name, l.session.Lease()), l.session.Lease())
+}
+
+// The keys share their reads, which the server refuses. The read of one key alone is refused once, too.
+func TestSweeper_RefusedReadsLoseNoKey(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		names := []string{"a", "b", "c"}
+		l.loseJoins(t, names...)
+		l.faults.Refuse(fault.Txn, 1e6, codes.InvalidArgument, rpctypes.ErrTooManyOps.Error())
+		l.deny(fault.Get)
+		time.Sleep(10 * time.Second)
+		l.faults.Clear()
+
+		for _, name := range names {
+			l.landJoin(t, name)
+		}
+		time.Sleep(time.Minute)
+		require.Empty(t, l.sessionKeys(t))
+	})
+}
+
+// Two evictions have the key read twice. The response to the first read comes when the sweeper has finished with those, and
+// has begun to look for a late join.
+func TestSweeper_FindsALateJoinAfterAnOvertakenRead(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		first := l.faults.HoldAnswer(fault.Get, 1)
+		for range 2 {
+			require.NoError(t, l.mutex.Lock(t.Context()))
+			l.delete(t, l.mutex.Key())
+			require.NoError(t, l.mutex.Unlock(t.Context()))
+			time.Sleep(200 * time.Millisecond)
+		}
+		l.loseJoins(t, "other") // its read takes the second one along
+		etcdtest.Settle()
+		l.loseJoins(t, l.name)
+		etcdtest.Settle()
+		first.Open()
+		time.Sleep(time.Second)
+
+		l.landJoin(t, l.name)
+		time.Sleep(time.Minute)
+		require.Empty(t, l.sessionKeys(t))
 	})
 }
