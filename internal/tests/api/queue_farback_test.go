@@ -135,3 +135,25 @@ func TestFarBack_PermitNoticesItsEviction(t *testing.T) {
 		}
 	})
 }
+
+// The waiter has seen the whole queue, so it plans no search that would find the leftover.
+func TestFarBack_RestoreBringsALeftoverBackToAShortQueue(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		l := lockTestIn(s.Bubble, "lock")
+		former := readerOf(l.session, l.name)
+		require.NoError(t, former.take(t.Context()))
+		leftover := former.Key()
+		for n := range 10 {
+			l.put(t, fmt.Sprint("lock/rival", n), clientv3.NoLease)
+		}
+		startBlocked(t, t.Context(), l.mutex.Lock)
+		restore := backUp(s.Bubble)
+		s.Sleep(time.Second)
+		require.NoError(t, former.giveBack(t.Context()))
+		restore()
+		s.bump()
+
+		s.Sleep(searchTime)
+		require.False(t, l.exists(t, leftover))
+	})
+}

@@ -17,6 +17,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -192,4 +193,39 @@ func TestStaleness_AuditsFitALowLimitOfOperations(t *testing.T) {
 			require.NoError(t, h.Ctx().Err())
 		}
 	})
+}
+
+// An audit finds the keys ahead gone, but a restore brings them back before the waiter has read them.
+func TestStaleness_AuditsGoOnAfterARestoreHasRefutedOne(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []string{"Waiter", "FarWaiter", "Reader", "Permit"} {
+		t.Run(kind, func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				t, c, _, faults := interceptedRemote(b)
+				outside, _ := b.Client("outside")
+				c.Watcher = lossyWatcher{c.Watcher}
+				call := etcdtest.Go(sleepers[kind](t, session(t, c, concurrency.WithTTL(40)), session(t, outside)))
+				leave := func() {
+					keys := etcdtest.Keys(t, outside, "x/")
+					for _, kv := range keys[:len(keys)-1] {
+						_, err := outside.Delete(t.Context(), string(kv.Key))
+						require.NoError(t, err)
+					}
+				}
+				b.Sleep(searchTime / 2)
+				restore := backUp(b)
+
+				audit := faults.HoldAnswer(fault.Txn, 1)
+				leave()
+				requireClosed(t, audit.Reached(), "the audit")
+				restore()
+				audit.Open()
+				b.Sleep(searchTime)
+				etcdtest.RequireBlocked(t, call)
+
+				leave()
+				require.NoError(t, call.Wait(t))
+			})
+		})
+	}
 }
