@@ -276,3 +276,21 @@ func TestRefusal_NoRouteIsNoTestDouble(t *testing.T) {
 		require.Equal(t, 30*time.Second, session(t, c, concurrency.WithLease(given)).TTL())
 	})
 }
+
+// The holder can't watch its key, but it can read it.
+func TestRefusal_OfAllWatchesHidesNoLoss(t *testing.T) {
+	t.Parallel()
+	eachLock(t, []lockKind{mutexKind, wrappedMutexKind}, func(t *testing.T, l *lockTest, h holder) {
+		require.NoError(t, h.take(t.Context()))
+		for n := range 100 {
+			l.faults.BrokenWatch(1+n, rpctypes.ErrPermissionDenied)
+		}
+		held := h.Ctx()
+		time.Sleep(time.Second)
+		require.NoError(t, held.Err())
+
+		l.delete(t, h.Key())
+		time.Sleep(5 * time.Second)
+		require.Equal(t, concurrency.ErrKeyDeleted, context.Cause(held))
+	})
+}
