@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
@@ -105,5 +107,23 @@ func TestDoubleBarrier_RefusedBeginOfARoundFailsEnter(t *testing.T) {
 		p.faults.After(fault.Txn, 1, func(error) { p.faults.Refuse(fault.Txn, 1, codes.ResourceExhausted, "rate limit") })
 		require.ErrorIs(y.t, p.Enter(y.t.Context()), errRateLimit)
 		y.nothingLeft(p.client)
+	})
+}
+
+// The key is gone before the first Leave, whose request is refused. The second can't know who has deleted it.
+func TestDoubleBarrier_EvictedParticipantEntersAgainAfterARefusedLeave(t *testing.T) {
+	withBarrier(t, 1, func(y *barrierFixture) {
+		p, ctx := y.participant(), y.t.Context()
+		y.returned(p.enter(ctx))
+		_, err := p.client.Delete(ctx, y.name+"/waiters/", clientv3.WithPrefix())
+		require.NoError(y.t, err)
+		p.faults.Refuse(fault.Txn, 1, codes.PermissionDenied, rpctypes.ErrPermissionDenied.Error())
+		require.Equal(y.t, rpctypes.ErrPermissionDenied, p.Leave(ctx))
+		etcdtest.Settle()
+
+		if err := p.Leave(ctx); err != nil {
+			require.Equal(y.t, concurrency.ErrSessionExpired, err)
+		}
+		y.returned(p.enter(ctx))
 	})
 }
