@@ -294,3 +294,33 @@ func TestRefusal_OfAllWatchesHidesNoLoss(t *testing.T) {
 		require.Equal(t, concurrency.ErrKeyDeleted, context.Cause(held))
 	})
 }
+
+// Each stream of watches ends before the audit that it has begun gets its response.
+func TestRefusal_OfAllWatchStreamsHidesNoLoss(t *testing.T) {
+	t.Parallel()
+	refuseWatches := func(
+		ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
+		if strings.HasSuffix(method, "/Watch") {
+			time.Sleep(time.Millisecond) // the gateway is nearer than etcd
+			return nil, errNoRoute
+		}
+		return open(ctx, desc, cc, method, opts...)
+	}
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		outside, _ := b.Client("outside")
+		c, network := b.Client("behind a gateway", grpc.WithChainStreamInterceptor(refuseWatches))
+		network.SetRoundTrip(virtual.RoundTrip{Min: 20 * time.Millisecond, Max: 20 * time.Millisecond})
+		holder := concurrency.NewMutex(session(t, c), "lock")
+		require.NoError(t, holder.Lock(t.Context()))
+		held := holder.Ctx()
+		b.Sleep(5 * time.Second)
+		require.NoError(t, held.Err())
+
+		_, err := outside.Delete(t.Context(), holder.Key())
+		require.NoError(t, err)
+		b.Sleep(5 * time.Second)
+		require.Equal(t, concurrency.ErrKeyDeleted, context.Cause(held))
+	})
+}
