@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -166,5 +167,71 @@ func TestCredentials_EarlyProofWithoutASessionTimesOut(t *testing.T) {
 		ctx, cancel := context.WithTimeout(asUser(t, "guest"), 5*time.Second)
 		defer cancel()
 		require.ErrorIs(t, p.Do(ctx, "lock", noWork), context.DeadlineExceeded)
+	})
+}
+
+// A gateway lets only the holder put keys, so its release must not join for the next call.
+func TestCredentials_OfAReleaseGetNobodyTheLock(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		p.setGateway(func(ctx context.Context, txn *pb.TxnRequest) error {
+			if md, _ := metadata.FromOutgoingContext(ctx); md["user"] != nil {
+				return nil
+			}
+			return refuseJoins(ctx, txn)
+		})
+		var next *etcdtest.Call
+		require.NoError(t, p.Do(asUser(t, "admin"), "lock", func(context.Context, *concurrency.Held) error {
+			next = startBlocked(t, t.Context(), func(ctx context.Context) error { return p.Do(ctx, "lock", noWork) })
+			return nil
+		}))
+		require.ErrorIs(t, next.Wait(t), rpctypes.ErrPermissionDenied)
+	})
+}
+
+// A wait that has failed is repeated with the call's credentials, but not if the key is gone.
+func TestCredentials_EvictedWaiterJoinsAgain(t *testing.T) {
+	t.Parallel()
+	for name, opts := range map[string][]concurrency.LockOption{
+		"exclusive": nil, "Shared": {concurrency.Shared()}, "Permits": {concurrency.Permits(2)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runService(t, func(t *testing.T, s *service) {
+				l, held := &lockTest{outside: s.outside}, mustAcquire(t, s.process("other").Locks, "lock")
+				waiter := startBlocked(t, asUser(t, "guest"), func(ctx context.Context) error {
+					return s.Do(ctx, "lock", func(_ context.Context, held *concurrency.Held) error {
+						assert.True(t, l.isTrue(t, held.IsOwner()))
+						return nil
+					}, opts...)
+				})
+				l.delete(t, string(etcdtest.Keys(t, s.outside, "lock/")[1].Key))
+				etcdtest.Settle()
+				require.NoError(t, held.Release(t.Context()))
+				require.NoError(t, waiter.Wait(t))
+			})
+		})
+	}
+}
+
+// A gateway holds up all requests of one user. The older call is served first, so the two readers keep swapping places, and
+// the user gets back its first place after the other call has joined with it.
+func TestCredentials_AreProvenForAPlaceThatComesBack(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		p.setGateway(func(ctx context.Context, _ *pb.TxnRequest) error {
+			if md, _ := metadata.FromOutgoingContext(ctx); md["user"] != nil {
+				<-ctx.Done()
+			}
+			return ctx.Err()
+		})
+		held := mustAcquire(t, p.Locks, "lock")
+		read := func(ctx context.Context) error { return p.Do(ctx, "lock", noWork, concurrency.Shared()) }
+		ctx, giveUp := context.WithCancel(asUser(t, "guest"))
+		guest, next := startBlocked(t, ctx, read), startBlocked(t, t.Context(), read)
+		require.NoError(t, held.Release(t.Context()))
+		s.Sleep(time.Minute)
+		giveUp()
+		requireNotAcquired(t, guest.Wait(t), context.Canceled)
+		require.NoError(t, next.Wait(t))
 	})
 }
