@@ -87,6 +87,16 @@ func TestOldestCallIsServedFirst(t *testing.T) {
 	})
 }
 
+func TestYoungerCallDoesNotGetThePlaceAtTheHead(t *testing.T) {
+	play(t, func(s *scene) {
+		permit := lock.Permits(2)
+		first, second := s.queue(permit), s.queue(permit)
+		s.reachHead(first.place)
+		s.requireHolders(first)
+		s.requirePlaces(second)
+	})
+}
+
 func TestCallThatHasEndedIsNotServed(t *testing.T) {
 	play(t, func(s *scene) {
 		ctx, cancel := context.WithCancel(s.Context())
