@@ -3,7 +3,9 @@ package api_test
 import (
 	"context"
 	"errors"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -174,5 +176,45 @@ func TestLocks_LendsNoSessionAfterClose(t *testing.T) {
 		require.NoError(t, s.Close(t.Context()))
 		_, err := s.Session(t.Context())
 		require.ErrorIs(t, err, concurrency.ErrClosed)
+	})
+}
+
+// slowToAsk is a context that holds up a call after it has found the Locks open, and before it begins to wait.
+type slowToAsk struct {
+	context.Context
+	meanwhile func()
+}
+
+func (ctx slowToAsk) Deadline() (time.Time, bool) {
+	ctx.meanwhile()
+	return ctx.Context.Deadline()
+}
+
+func TestLocks_CloseFailsACallThatIsAboutToWait(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		mustAcquire(t, s.Locks, "lock")
+		ctx := slowToAsk{t.Context(), sync.OnceFunc(func() { _ = s.Close(cancelled()) })}
+		requireNotAcquired(t, promptly(t, etcdtest.Go(func() error { return s.Do(ctx, "lock", noWork) })), concurrency.ErrClosed)
+	})
+}
+
+// The session ends at once, so the Locks pauses before it opens the next. That pause ends in the middle of the client's Close.
+// If the client has a Config.Context, the Locks is told only at the end of that Close.
+func TestLocks_ClosedClientFailsACallThatWaitsForASession(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		mustAcquire(t, s.Locks, "lock")
+		c, _ := s.ClientWithContext(t.Context(), "process")
+		locks := openLocks(t, c)
+		first, err := locks.Session(t.Context())
+		require.NoError(t, err)
+		first.Orphan()
+		waiter := etcdtest.Go(func() error { return locks.Do(t.Context(), "lock", noWork) })
+		synctest.Wait()
+
+		watcher := c.Watcher
+		c.Watcher = slowToClose{watcher, func() { s.Sleep(2 * first.TTL()) }}
+		c.Close()
+		c.Watcher = watcher
+		require.ErrorIs(t, promptly(t, waiter), concurrency.ErrClosed)
 	})
 }
