@@ -218,3 +218,15 @@ func TestLocks_ClosedClientFailsACallThatWaitsForASession(t *testing.T) {
 		require.ErrorIs(t, promptly(t, waiter), concurrency.ErrClosed)
 	})
 }
+
+func TestLocks_HealthFailsWhileRenewalsDo(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		held := mustAcquire(t, s.Locks, "lock")
+		s.network.Stall(time.Until(s.current().Deadline()) - 5*time.Second)
+		s.Sleep(time.Until(s.current().Deadline()) - 10*time.Second)
+		require.ErrorIs(t, s.Health(), concurrency.ErrUnavailable)
+		s.Sleep(time.Minute)
+		require.NoError(t, s.Health())
+		require.NoError(t, held.Ctx().Err(), "the session has lasted")
+	})
+}
