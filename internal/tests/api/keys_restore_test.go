@@ -228,6 +228,70 @@ func TestRestore_LostHolderFreesNoLaterLock(t *testing.T) {
 	})
 }
 
+// Without a bump, a waiter gets the revision of a holder that has noticed its loss, but has not unlocked yet.
+func TestRestore_LostHolderEvictsNoWaiter(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		session, rival := s.current(), concurrency.NewMutex(session(t, s.outside), "lock")
+		former, next := concurrency.NewMutex(session, "lock"), concurrency.NewMutex(session, "lock")
+		restore := backUp(s.Bubble)
+		_, err := s.outside.Put(t.Context(), "in place of the rival", "")
+		require.NoError(t, err)
+		require.NoError(t, former.Lock(t.Context()))
+		token, lost := former.Rev(), former.Ctx()
+		s.Sleep(time.Second)
+		restore()
+		s.Sleep(time.Minute)
+		require.Error(t, lost.Err())
+
+		require.NoError(t, rival.Lock(t.Context()))
+		waiter := startBlocked(t, t.Context(), next.Lock)
+		require.NoError(t, former.Unlock(t.Context()))
+		require.NoError(t, rival.Unlock(t.Context()))
+		require.NoError(t, waiter.Wait(t))
+		require.Equal(t, token, next.Rev())
+	})
+}
+
+// Without a bump, the next join gets the revision of a holder that has not noticed its loss.
+func TestRestore_GuardOfALostHolderStaysFalse(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		l := &lockTest{name: "lock", session: s.current(), outside: s.outside}
+		restore, former := backUp(s.Bubble), l.handle()
+		require.NoError(t, former.Lock(t.Context()))
+		guard := former.IsOwner()
+		restore()
+		require.NoError(t, l.handle().Lock(t.Context()))
+		require.False(t, l.isTrue(t, guard))
+	})
+}
+
+// Two handles overlap, so the session still remembers the release. Without a bump, the waiter's ticket is older than that one.
+func TestRestore_WaiterThatGivesUpLeavesNoKey(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		first, second := viaSession(lockOf)(t, p, "lock"), viaSession(lockOf)(t, p, "lock")
+		rival, restore := lockOf(session(t, s.outside), "lock"), backUp(s.Bubble)
+		s.bump()
+		require.NoError(t, first.take(t.Context()))
+		p.setGateway(func(context.Context, *pb.TxnRequest) error {
+			p.setGateway(nil)
+			return second.take(t.Context())
+		})
+		require.NoError(t, first.giveBack(t.Context()))
+		s.Sleep(time.Second)
+		restore()
+
+		require.NoError(t, rival.take(t.Context()))
+		ctx, giveUp := context.WithCancel(t.Context())
+		waiter := startBlocked(t, ctx, first.take)
+		etcdtest.WaitKeys(t, s.outside, "lock/", 2)
+		etcdtest.Settle()
+		giveUp()
+		require.Equal(t, context.Canceled, waiter.Wait(t))
+		require.Len(t, etcdtest.Keys(t, s.outside, "lock/"), 1)
+	})
+}
+
 // The restore brings back a key ahead of the holder's.
 func TestRestore_HolderThatTriesAgainLeavesNoKey(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
@@ -260,6 +324,59 @@ func TestRestore_OlderTicketGoesWithTheRelease(t *testing.T) {
 		_ = h.giveBack(t.Context()) // some kinds report the loss
 		s.Sleep(time.Second)
 		require.NoError(t, promptly(t, call))
+	})
+}
+
+func TestRestore_OlderTicketGoesWithAWaiterThatFails(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		m, rival := concurrency.NewMutex(s.current(), "lock"), concurrency.NewMutex(session(t, s.outside), "lock")
+		require.NoError(t, m.Lock(t.Context()))
+		restore := backUp(s.Bubble)
+		require.NoError(t, m.Unlock(t.Context()))
+		require.NoError(t, rival.Lock(t.Context()))
+		waiter := startBlocked(t, t.Context(), m.Lock)
+		restore()
+		s.bump()
+
+		require.Equal(t, concurrency.ErrSessionExpired, waiter.Wait(t))
+		s.Sleep(time.Second)
+		require.Empty(t, etcdtest.Keys(t, s.outside, "lock/"))
+	})
+}
+
+// The handle forgets a leadership that Proclaim has found lost, so no Resign would find the older ticket.
+func TestRestore_OlderTicketGoesWithAProclaimThatFails(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		e := concurrency.NewElection(s.current(), "election")
+		require.NoError(t, e.Campaign(t.Context(), "first"))
+		restore := backUp(s.Bubble)
+		require.NoError(t, e.Resign(t.Context()))
+		require.NoError(t, e.Campaign(t.Context(), "second"))
+		restore()
+		s.bump()
+
+		require.Equal(t, concurrency.ErrElectionNotLeader, e.Proclaim(t.Context(), "third"))
+		s.Sleep(time.Second)
+		require.Empty(t, etcdtest.Keys(t, s.outside, "election/"))
+	})
+}
+
+// An inherited ticket is spared only until the session has released it.
+func TestRestore_OlderTicketGoesEvenIfItWasInherited(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		l, lease := &lockTest{name: prefix(t), outside: s.outside}, granted(t, s.outside, 600)
+		l.put(t, fmt.Sprintf("%s/%x", l.name, lease), lease)
+		m := concurrency.NewMutex(session(t, s.client, concurrency.WithLease(lease)), l.name)
+		require.NoError(t, m.Lock(t.Context()))
+		restore := backUp(s.Bubble)
+		require.NoError(t, m.Unlock(t.Context()))
+		require.NoError(t, m.Lock(t.Context()))
+		restore()
+		s.bump()
+
+		require.NoError(t, m.Unlock(t.Context()))
+		s.Sleep(time.Second)
+		require.Empty(t, etcdtest.Keys(t, s.outside, l.name))
 	})
 }
 
@@ -322,4 +439,31 @@ func TestRestore_InheritedTicketIsNotUsedTwice(t *testing.T) {
 		require.NoError(t, m.Lock(t.Context()))
 		require.Greater(t, m.Rev(), put.Header.Revision)
 	})
+}
+
+// A resumed ticket may be the program's mistake, unless a join of the session has shown it, before or afterwards.
+func TestRestore_ResumedTicketIsNotUsedAgain(t *testing.T) {
+	t.Parallel()
+	for order, joinsFirst := range map[string]bool{"LockThenResume": true, "ResumeThenLock": false} {
+		t.Run(order, func(t *testing.T) {
+			runService(t, func(t *testing.T, s *service) {
+				own, name := session(t, s.client), prefix(t)
+				first := concurrency.NewMutex(own, name)
+				if !joinsFirst {
+					first = concurrency.NewMutex(session(t, s.outside, concurrency.WithLease(own.Lease())), name)
+				}
+				require.NoError(t, first.Lock(t.Context()))
+				m := concurrency.ResumeMutex(own, name, first.Key(), first.Rev())
+				if !joinsFirst {
+					require.NoError(t, m.Lock(t.Context()))
+				}
+
+				released, restore := m.Rev(), backUp(s.Bubble)
+				require.NoError(t, m.Unlock(t.Context()))
+				restore()
+				require.NoError(t, m.Lock(t.Context()))
+				require.Greater(t, m.Rev(), released)
+			})
+		})
+	}
 }

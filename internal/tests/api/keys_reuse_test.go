@@ -110,6 +110,16 @@ func TestKeys_RepeatedReleaseFreesNoLaterLock(t *testing.T) {
 	})
 }
 
+// The second handle gets the key that the first has given back.
+func TestKeys_AreNotSharedWithTheirFormerUser(t *testing.T) {
+	t.Parallel()
+	eachLock(t, kindsNamed("Semaphore", "MultiMutex"), func(t *testing.T, l *lockTest, first holder) {
+		takeRepeatedly(t, first, 1)
+		require.NoError(t, l.kind.handle(l.session, l.name).take(t.Context()))
+		require.Equal(t, concurrency.ErrLocked, first.try(t.Context()))
+	})
+}
+
 // Another client on the lease has suffixes of its own, and its keys are no leftovers.
 func TestKeys_OfAnotherClientOnTheLeaseStay(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
