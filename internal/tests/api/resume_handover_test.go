@@ -179,6 +179,32 @@ func TestHandOver_TicketThatWasWaitedWithIsDeleted(t *testing.T) {
 	})
 }
 
+// Another client renews the lease, so the key of a waiter that was cut off would never expire.
+func TestHandOver_WaiterPastItsDeadlineLeavesNoKey(t *testing.T) {
+	t.Parallel()
+	eachLock(t, kindsNamed("Mutex", "Reader"), func(t *testing.T, l *lockTest, _ holder) {
+		l.name = prefix(t)
+		l.held(t)
+		cutOff := session(t, l.client, concurrency.WithTTL(6))
+		l.session = session(t, l.outside, concurrency.WithLease(cutOff.Lease()))
+		waiter := startBlocked(t, t.Context(), l.kind.handle(cutOff, l.name).take)
+		l.network.Stall(2 * cutOff.TTL())
+		require.Equal(t, concurrency.ErrSessionExpired, waiter.Wait(t))
+		l.waitCleanedUp(t)
+	})
+}
+
+func TestHandOver_TicketThatWasHeldIsDeleted(t *testing.T) {
+	eachHandOver(t, func(t *testing.T, p predecessor) {
+		p.end()
+		p.faults.LoseAnswer(fault.Txn, 1, nil) // so the call only finds its ticket
+		require.NoError(t, p.mutex.Lock(t.Context()))
+		require.Equal(t, context.Canceled, p.mutex.Unlock(cancelled()))
+		etcdtest.Settle()
+		require.Empty(t, p.sessionKeys(t))
+	})
+}
+
 func TestHandOver_CloseEndsAReleaseThatIsLate(t *testing.T) {
 	eachHandOver(t, func(t *testing.T, p predecessor) {
 		require.NoError(t, p.mutex.Lock(t.Context()))
@@ -228,6 +254,27 @@ func TestHandOver_KeysWithASuffixAreStillCleanedUp(t *testing.T) {
 		p.end()
 		p.givesUp(t, 1, p.rw().RLock)
 		require.Empty(t, p.sessionKeys(t))
+	})
+}
+
+// etcd's lock service adopts the lease for each call, and orphans that session at once. The next call adopts it while the
+// response to a join is in flight.
+func TestHandOver_LaterSessionOfTheClientStopsNoCleanup(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		l.name = prefix(t)
+		lease := concurrency.WithLease(granted(t, l.outside, 60))
+		first := session(t, l.client, lease)
+		first.Orphan()
+		l.faults.HoldAnswer(fault.Txn, 1)
+		ctx, giveUp := context.WithCancel(t.Context())
+		call := startBlocked(t, ctx, readerOf(first, l.name).take)
+		l.waitKeys(t, 1)
+
+		l.session = session(t, l.client, lease)
+		giveUp()
+		require.Equal(t, context.Canceled, call.Wait(t))
+		require.Empty(t, l.sessionKeys(t))
 	})
 }
 

@@ -182,6 +182,18 @@ func TestInheritedKeys_OfAnOpenClientDoNotBlockTheirHeir(t *testing.T) {
 	})
 }
 
+// The other client has resumed the key with a wrong revision, so its Unlock has deleted nothing.
+func TestInheritedKeys_ThatAnOpenClientHasResumedDoNotBlockTheirHeir(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		name := prefix(t)
+		heir, key := l.inherit(t, name+"/%x")
+		mistaken := session(t, l.client, concurrency.WithLease(heir.Lease()))
+		require.NoError(t, concurrency.ResumeMutex(mistaken, name, key, 1).Unlock(t.Context()))
+		require.NoError(t, readerOf(heir, name).try(t.Context()))
+	})
+}
+
 func TestInheritedKeys_GoWithAWaiterThatGivesUp(t *testing.T) {
 	t.Parallel()
 	eachLock(t, []lockKind{mutexKind, electionKind, localMutexKind}, func(t *testing.T, l *lockTest, _ holder) {
@@ -193,6 +205,26 @@ func TestInheritedKeys_GoWithAWaiterThatGivesUp(t *testing.T) {
 		defer cancel()
 		require.ErrorIs(t, l.kind.handle(heir, l.name).take(ctx), context.DeadlineExceeded)
 		require.False(t, l.exists(t, key))
+	})
+}
+
+// The program may still resume the key, so a call that has not waited with it leaves it alone.
+func TestInheritedKeys_StayAfterACallThatHasNotWaited(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		l.name = prefix(t)
+		l.held(t)
+		lease := granted(t, l.outside, 60)
+		inherited := fmt.Sprintf("%s/%x", l.name, lease)
+		l.put(t, inherited, lease)
+		m := concurrency.NewMutex(session(t, l.client, concurrency.WithLease(lease)), l.name)
+
+		l.givesUp(t, 2, m.Lock)
+		etcdtest.Settle()
+		require.True(t, l.exists(t, inherited), "after a join without a response")
+		require.Equal(t, concurrency.ErrLocked, m.TryLock(t.Context()))
+		etcdtest.Settle()
+		require.True(t, l.exists(t, inherited), "after a try")
 	})
 }
 
