@@ -32,6 +32,22 @@ func TestHold_DoKeepsItsLock(t *testing.T) {
 	})
 }
 
+// Unlike an Unlock, a Resign ends the leadership for all handles of the session.
+func TestHold_ResignEndsTheLeadOfAnotherHandle(t *testing.T) {
+	t.Parallel()
+	electionKind.run(t, func(t *testing.T, l *lockTest, h holder) {
+		lead := startBlocked(t, t.Context(), func(ctx context.Context) error {
+			return h.during(ctx, func(ctx context.Context) error {
+				<-ctx.Done()
+				return nil
+			})
+		})
+		takeRepeatedly(t, leadershipOf(l.session, l.name), 1)
+		require.Empty(t, l.sessionKeys(t))
+		require.Error(t, promptly(t, lead))
+	})
+}
+
 func TestHold_UnlockInsideDoCountsOnce(t *testing.T) {
 	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
@@ -40,6 +56,14 @@ func TestHold_UnlockInsideDoCountsOnce(t *testing.T) {
 		err := early.Do(t.Context(), func(context.Context) error { return early.Unlock(t.Context()) })
 		require.ErrorIs(t, err, concurrency.ErrLockReleased)
 		require.True(t, l.owns(t, l.mutex))
+	})
+}
+
+func TestHold_LockInsideDoEndsWithIt(t *testing.T) {
+	t.Parallel()
+	eachLock(t, reentrantKinds, func(t *testing.T, l *lockTest, h holder) {
+		require.NoError(t, h.during(t.Context(), h.take))
+		require.Empty(t, l.sessionKeys(t))
 	})
 }
 
@@ -176,6 +200,28 @@ func TestHold_OvertakenReleaseIsNoLoss(t *testing.T) {
 		require.NoError(t, l.mutex.Lock(t.Context()))
 		release.Open()
 		require.NoError(t, do.Wait(t))
+	})
+}
+
+// While the release of an evicted Do is in flight, another handle of the session gives up, and deletes a later ticket of the key.
+func TestHold_DeletionOfALaterTicketHidesNoLoss(t *testing.T) {
+	t.Parallel()
+	mutexKind.run(t, func(t *testing.T, l *lockTest, h holder) {
+		release := l.faults.Hold(fault.Txn, 2)
+		do := startBlocked(t, t.Context(), func(ctx context.Context) error {
+			return h.during(ctx, func(context.Context) error {
+				_, err := l.outside.Delete(ctx, h.Key())
+				return err
+			})
+		})
+		l.held(t)
+		ctx, giveUp := context.WithCancel(t.Context())
+		waiter := startBlocked(t, ctx, l.mutex.Lock)
+		giveUp()
+		require.Equal(t, context.Canceled, waiter.Wait(t))
+
+		release.Open()
+		require.ErrorIs(t, do.Wait(t), concurrency.ErrKeyDeleted)
 	})
 }
 

@@ -99,3 +99,38 @@ func TestRefusal_OfTheDeletionOfALeftoverFailsTheCall(t *testing.T) {
 		require.ErrorIs(t, h.take(t.Context()), rpctypes.ErrPermissionDenied)
 	})
 }
+
+// The join finds the holder's key, and the read of the keys ahead is refused. That says nothing about who owns.
+func TestRefusal_OfATryLeavesTheHolderItsLock(t *testing.T) {
+	t.Parallel()
+	eachLock(t, kindsNamed("Reader", "Semaphore", "MultiMutex"), func(t *testing.T, l *lockTest, h holder) {
+		require.NoError(t, h.take(t.Context()))
+		l.faults.After(fault.Txn, 1, func(error) {
+			l.deny(fault.Get)
+			l.deny(fault.Txn)
+		})
+		require.Equal(t, rpctypes.ErrPermissionDenied, h.try(t.Context()))
+		etcdtest.Settle()
+		require.True(t, l.isTrue(t, h.owns()))
+	})
+}
+
+// A MultiMutex has lost one of its keys, and releases the other while a call that would have deleted it is in flight.
+func TestRefusal_OfALockDuringAReleaseLeavesNoKey(t *testing.T) {
+	t.Parallel()
+	eachLock(t, kindsNamed("MultiMutex"), func(t *testing.T, l *lockTest, h holder) {
+		require.NoError(t, h.take(t.Context()))
+		held := h.Ctx()
+		l.delete(t, h.Key())
+		requireClosed(t, held.Done(), "the loss")
+		etcdtest.Settle()
+
+		join := l.faults.Hold(fault.Txn, 1)
+		l.deny(fault.Txn)
+		again := startBlocked(t, t.Context(), h.take)
+		require.NoError(t, h.giveBack(t.Context()))
+		join.Open()
+		require.Equal(t, rpctypes.ErrPermissionDenied, again.Wait(t))
+		l.waitCleanedUp(t)
+	})
+}
