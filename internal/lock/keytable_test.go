@@ -32,6 +32,18 @@ func TestSessionsOnOneLeaseShareTheirKeyTable(t *testing.T) {
 	runtime.KeepAlive(client)
 }
 
+// Two clusters may grant the same ID. A key that is in use in one of them must not keep a leftover alive in the other.
+func TestKeyTable_LeaseOfAnotherClusterIsNoPeer(t *testing.T) {
+	first, second := openSession(t), openSession(t)
+	const id = 0xc1
+	ours, theirs := tableOf(first.lease.PerClient(), id), tableOf(second.lease.PerClient(), id)
+	theirs.get("lock/c1").enter(true)
+	require.False(t, ours.usedByPeer("lock/c1"))
+
+	theirs.heir.Store(second.lease)
+	require.True(t, ours.usedByPeer("lock/c1"), "the lease is the same if one has adopted it")
+}
+
 // etcd's lock service opens a session for each call and forgets it. Another call, whose join has no
 // answer, finds the key by which the first one holds.
 func TestSession_CleanupLeavesTheLockOfAnEarlierCallAlone(t *testing.T) {
