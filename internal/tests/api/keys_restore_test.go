@@ -308,6 +308,41 @@ func TestRestore_HolderThatTriesAgainLeavesNoKey(t *testing.T) {
 	})
 }
 
+// The restore brings back a key ahead of the holder's in one queue. The holder asks again, and learns of its loss that way.
+func TestRestore_MultiMutexThatAsksAgainLeavesNoKey(t *testing.T) {
+	t.Parallel()
+	for name, askAgain := range map[string]func(*testing.T, *service, *concurrency.MultiMutex){
+		"Tries": func(t *testing.T, _ *service, m *concurrency.MultiMutex) {
+			require.Equal(t, concurrency.ErrLocked, m.TryLock(t.Context()))
+		},
+		"WaitsAndIsEvicted": func(t *testing.T, s *service, m *concurrency.MultiMutex) {
+			key, again := m.Keys()[0], startBlocked(t, t.Context(), m.Lock)
+			_, err := s.outside.Delete(t.Context(), key)
+			require.NoError(t, err)
+			require.ErrorIs(t, again.Wait(t), concurrency.ErrSessionExpired)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runService(t, func(t *testing.T, s *service) {
+				former, m := concurrency.NewMutex(session(t, s.outside), "a"), concurrency.NewMultiMutex(s.current(), "a", "b")
+				require.NoError(t, former.Lock(t.Context()))
+				call := startBlocked(t, t.Context(), m.Lock)
+				restore := backUp(s.Bubble)
+				require.NoError(t, former.Unlock(t.Context()))
+				require.NoError(t, call.Wait(t))
+				restore()
+				s.bump()
+
+				askAgain(t, s, m)
+				require.Empty(t, m.Keys())
+				require.NoError(t, m.Unlock(t.Context()))
+				require.Len(t, etcdtest.Keys(t, s.outside, "a/"), 1)
+				require.Empty(t, etcdtest.Keys(t, s.outside, "b/"))
+			})
+		})
+	}
+}
+
 // A holder and a waiter have the same process, and the restore replaces the holder's ticket with an older one.
 func TestRestore_OlderTicketGoesWithTheRelease(t *testing.T) {
 	eachKindAcrossRestores(t, func(t *testing.T, s *service, p *process, open func() holder) {
