@@ -75,7 +75,8 @@ func newQueue(client *clientv3.Client) queue {
 			return "", ctx.Err()
 		}
 		for ctx.Err() == nil {
-			if item, err := take(ctx); !errors.Is(err, concurrency.ErrConflict) {
+			item, err := take(ctx)
+			if err != context.DeadlineExceeded && !errors.Is(err, concurrency.ErrConflict) { // neither removes an item
 				return item, err
 			}
 			if err := wait(ctx); err != nil {
@@ -151,6 +152,20 @@ func TestQueue_ShortPollGetsAWaitingItem(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
 		item, err := q.pop(ctx)
+		require.NoError(t, err)
+		require.Equal(t, pushed[0], item)
+	})
+}
+
+// The outage is longer than the timeout of take.
+func TestQueue_PopOutlastsAnOutage(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		client, network := etcd.Client()
+		q := newQueue(client)
+		pushed := q.fill(t, 1)
+		network.Stall(15 * time.Second)
+
+		item, err := q.pop(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, pushed[0], item)
 	})
