@@ -140,12 +140,12 @@ func TestSession_ServerWithoutAClusterIDIsNoTestDouble(t *testing.T) {
 	}
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, killed, _ := remote(b)
-		former := session(t, killed)
-		require.NoError(t, concurrency.NewRWMutex(former, "lock").RLock(t.Context()))
+		former, name := session(t, killed), prefix(t)
+		require.NoError(t, concurrency.NewRWMutex(former, name).RLock(t.Context()))
 		require.NoError(t, killed.Close())
 
 		c, _ := b.Client("restarted", grpc.WithChainUnaryInterceptor(omit))
 		heir := session(t, c, concurrency.WithLease(former.Lease()))
-		require.NoError(t, concurrency.NewMutex(heir, "lock").TryLock(t.Context()))
+		require.NoError(t, concurrency.NewMutex(heir, name).TryLock(t.Context()))
 	})
 }

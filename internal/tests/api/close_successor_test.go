@@ -51,6 +51,7 @@ func TestClose_SparesALaterLeaseWithTheSameID(t *testing.T) {
 func TestOrphan_WaiterThatGivesUpDeletesItsKey(t *testing.T) {
 	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		l.name = prefix(t) // all servers in virtual time grant the same lease IDs
 		l.held(t)
 		parent, end := context.WithCancel(t.Context())
 		former := session(t, l.client, concurrency.WithContext(parent))

@@ -20,7 +20,7 @@ import (
 func runPassingOn(t *testing.T, trace *concurrency.Trace, test func(t *testing.T, l *lockTest, m *concurrency.LocalMutex)) {
 	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t, l := b.T(), lockTestIn(b, "lock", concurrency.WithTrace(trace))
+		t, l := b.T(), lockTestIn(b, prefix(t), concurrency.WithTrace(trace))
 		l.network.SetRoundTrip(virtual.RoundTrip{Min: 50 * time.Millisecond, Max: 50 * time.Millisecond})
 		m := concurrency.NewLocalMutex(l.session, l.name)
 		require.NoError(t, errors.Join(m.Lock(t.Context()), m.Unlock(t.Context()), m.Lock(t.Context())))
