@@ -335,7 +335,7 @@ func TestRestore_MultiMutexThatAsksAgainLeavesNoKey(t *testing.T) {
 
 				askAgain(t, s, m)
 				require.Empty(t, m.Keys())
-				require.NoError(t, m.Unlock(t.Context()))
+				etcdtest.Settle()
 				require.Len(t, etcdtest.Keys(t, s.outside, "a/"), 1)
 				require.Empty(t, etcdtest.Keys(t, s.outside, "b/"))
 			})
