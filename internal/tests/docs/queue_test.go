@@ -76,7 +76,8 @@ func newQueue(client *clientv3.Client) queue {
 		}
 		for ctx.Err() == nil {
 			item, err := take(ctx)
-			if err != context.DeadlineExceeded && !errors.Is(err, concurrency.ErrConflict) { // neither removes an item
+			timedOut := err == context.DeadlineExceeded // errors.Is could match an ErrCommitUnknown
+			if !timedOut && !errors.Is(err, concurrency.ErrConflict) {
 				return item, err
 			}
 			if err := wait(ctx); err != nil {
