@@ -250,3 +250,20 @@ func TestCallThatSendsItsJoinKeepsItsPlace(t *testing.T) {
 		s.requirePlaces(first)
 	})
 }
+
+// The swap leaves both places without a call: one gets a call that has ended, and the other one that can't wait.
+func TestTwoPlacesLoseTheirCallsAtOnce(t *testing.T) {
+	play(t, func(s *scene) {
+		ctx, cancel := context.WithCancel(s.Context())
+		holder, first, second := s.hold(writer), s.ask(reader, func(c *call) { c.ctx = ctx }), s.ask(reader)
+		s.release(holder)
+		s.findBusy(first.place)
+		s.markOverdue(second)
+		s.decide()
+		cancel()
+		require.NotPanics(s, func() { s.reachHead(second.place) })
+		require.Equal(s, context.Canceled, first.err)
+		s.requireHolders()
+		s.requirePlaces()
+	})
+}
