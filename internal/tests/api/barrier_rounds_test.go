@@ -127,3 +127,23 @@ func TestDoubleBarrier_EvictedParticipantEntersAgainAfterARefusedLeave(t *testin
 		y.returned(p.enter(ctx))
 	})
 }
+
+// The first round is full, but has not begun. The key of the participant behind it sorts before all others.
+func TestDoubleBarrier_SurplusParticipantMovesUpIntoALargeRound(t *testing.T) {
+	withBarrier(t, largeBarrier, func(y *barrierFixture) {
+		all, ctx := y.participants(largeBarrier+1), y.t.Context()
+		surplus, nth := all[0], all[1]
+		early := y.start(all[2:], participant.enter)
+		y.blocked(early...)
+		nth.faults.Hold(fault.Txn, 2) // which would begin the round
+		bound, giveUp := context.WithCancel(ctx)
+		beginning := nth.enter(bound)
+		y.blocked(beginning)
+		entering := surplus.enter(ctx)
+		y.blocked(entering)
+
+		giveUp()
+		require.Equal(y.t, context.Canceled, beginning.Wait(y.t))
+		y.returned(append(early, entering)...)
+	})
+}
