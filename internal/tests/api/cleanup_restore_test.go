@@ -35,6 +35,28 @@ func TestCleanup_OvertakenReleaseFreesNoLockAfterARestore(t *testing.T) {
 	})
 }
 
+// As above, but the other handle fails to delete the ticket, and gives up.
+func TestCleanup_ReleaseThatACallHasMetFreesNoLockAfterARestore(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, l := b.T(), lockTestIn(b, "lock")
+		restore := backUp(b)
+		slow, quick := l.rw(), l.rw()
+		require.NoError(t, slow.Lock(t.Context()))
+		deletion := l.faults.Hold(fault.Txn, 1)
+		release := startBlocked(t, t.Context(), slow.Unlock)
+		l.faults.After(fault.Txn, 1, func(error) { l.deny(fault.Txn) })
+		require.Error(t, quick.Lock(t.Context()))
+
+		restore()
+		require.NoError(t, quick.Lock(t.Context()))
+		etcdtest.RequireBlocked(t, release)
+		deletion.Open()
+		require.NoError(t, release.Wait(t))
+		require.True(t, l.isTrue(t, quick.IsOwner()))
+	})
+}
+
 // holdAfterABackup makes l.mutex hold the lock. The function that it returns restores a backup with an older ticket of
 // the same key. No call knows of that ticket, so only the sweeper can delete it.
 func (l *lockTest) holdAfterABackup(b *virtual.Bubble) (restore func()) {
