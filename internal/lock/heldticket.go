@@ -182,6 +182,9 @@ func (p participant) disown(h *heldTicket) {
 			k.holding = nil
 			v = k.disown(h.Rev)
 		}
+		if p.more != nil { // k.disown leaves the ticket to the suffixReservation, which would delete it from one queue only
+			v = k.discardLost(h.Rev)
+		}
 	})
 	if v == mustDelete {
 		p.cleanUp(h.Ticket)
