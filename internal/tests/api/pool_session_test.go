@@ -179,6 +179,30 @@ func TestLocks_LendsNoSessionAfterClose(t *testing.T) {
 	})
 }
 
+// slowToCheck is a context that holds up Session after it has found the Locks open, and before it picks a session.
+type slowToCheck struct {
+	context.Context
+	meanwhile func()
+}
+
+func (ctx slowToCheck) Err() error {
+	ctx.meanwhile()
+	return ctx.Context.Err()
+}
+
+// The session is still alive, but Close has stopped counting its users. One more can make that count panic.
+func TestLocks_LendsNoSessionThatCloseIsAboutToRevoke(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		held := mustAcquire(t, s.Locks, "lock")
+		_, err := s.Session(slowToCheck{t.Context(), sync.OnceFunc(func() {
+			require.Equal(t, context.Canceled, s.Close(cancelled()))
+			require.NoError(t, held.Release(t.Context()))
+		})})
+		require.ErrorIs(t, err, concurrency.ErrClosed)
+		require.NoError(t, s.Close(t.Context()))
+	})
+}
+
 // slowToAsk is a context that holds up a call after it has found the Locks open, and before it begins to wait.
 type slowToAsk struct {
 	context.Context
