@@ -113,6 +113,41 @@ func TestSession_CloseEndsCallsThatHang(t *testing.T) {
 	})
 }
 
+// untilSessionEnds is a context that a program makes of Session.Done. Whoever cancels a context that is derived from it
+// calls that method, even in the middle of ending the session.
+type untilSessionEnds struct {
+	context.Context
+	session *concurrency.Session
+}
+
+func (ctx untilSessionEnds) Done() <-chan struct{} { return ctx.session.Done() }
+
+func (ctx untilSessionEnds) Err() error {
+	select {
+	case <-ctx.Done():
+		return context.Canceled
+	default:
+		return nil
+	}
+}
+
+func TestSession_CloseEndsACallWhoseContextAsksTheSession(t *testing.T) {
+	t.Parallel()
+	for name, end := range map[string]func(*lockTest){
+		"of the session": func(l *lockTest) { l.session.Close() },
+		"of the client":  func(l *lockTest) { l.client.Close() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtualLockTest(t, func(t *testing.T, l *lockTest) {
+				l.faults.Hold(fault.Txn, 1)
+				call := startBlocked(t, untilSessionEnds{context.Background(), l.session}, l.mutex.Lock)
+				end(l)
+				require.Error(t, promptly(t, call))
+			})
+		})
+	}
+}
+
 func TestSession_CloseTwiceAtOnce(t *testing.T) {
 	t.Parallel()
 	c, f := interceptedClient(t)
