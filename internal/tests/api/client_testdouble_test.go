@@ -73,6 +73,19 @@ func TestNewSession_ReturnsTheErrorOfATestDouble(t *testing.T) {
 	require.Equal(t, double.err, err)
 }
 
+type closableDouble struct{ *keepAliveDouble }
+
+func (closableDouble) Close() error { return nil }
+
+// The double would grant a lease although its client is closed, and panic when asked to revoke it.
+func TestNewSession_FailsOnAClosedClientWithATestDouble(t *testing.T) {
+	c, double := clientWithDouble(t)
+	c.Lease = closableDouble{double}
+	c.Close()
+	_, err := concurrency.NewSession(c, concurrency.WithContext(t.Context()))
+	require.Equal(t, context.Canceled, err)
+}
+
 // stubbedDouble adds methods with fixed responses.
 type stubbedDouble struct {
 	*keepAliveDouble
