@@ -131,15 +131,19 @@ func (ctx untilSessionEnds) Err() error {
 	}
 }
 
-func TestSession_CloseEndsACallWhoseContextAsksTheSession(t *testing.T) {
+func TestSession_EndsACallWhoseContextAsksTheSession(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(*lockTest){
-		"of the session": func(l *lockTest) { l.session.Close() },
-		"of the client":  func(l *lockTest) { l.client.Close() },
+		"it is closed":         func(l *lockTest) { l.session.Close() },
+		"its client is closed": func(l *lockTest) { l.client.Close() },
+		"its deadline passes": func(l *lockTest) {
+			l.network.Stall(2 * l.session.TTL())
+			time.Sleep(2 * l.session.TTL())
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtualLockTest(t, func(t *testing.T, l *lockTest) {
-				l.faults.Hold(fault.Txn, 1)
+				l.faults.HoldAll(fault.Txn)
 				call := startBlocked(t, untilSessionEnds{context.Background(), l.session}, l.mutex.Lock)
 				end(l)
 				require.Error(t, promptly(t, call))
