@@ -173,8 +173,8 @@ func (s *Session) markLost(h *heldTicket) {
 	})
 }
 
-// disown is markLost for a ticket that exists, but does not own the lock.
-func (p participant) disown(h *heldTicket) {
+// disown is markLost for a ticket that exists, but does not own the lock. It returns the cleanup that it has started.
+func (p participant) disown(h *heldTicket) cleanups {
 	var v verdict
 	p.session.updateKey(h.Key, func(k *sharedKey) {
 		h.end()
@@ -187,8 +187,9 @@ func (p participant) disown(h *heldTicket) {
 		}
 	})
 	if v == mustDelete {
-		p.cleanUp(h.Ticket)
+		return cleanups{p.cleanUp(h.Ticket)}
 	}
+	return nil
 }
 
 func (s *Session) traceLost(h *heldTicket, cause error) {

@@ -16,6 +16,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 // eachKindAcrossRestores runs a test for elections and for each kind of lock, in virtual time.
@@ -333,9 +334,9 @@ func TestRestore_MultiMutexThatAsksAgainLeavesNoKey(t *testing.T) {
 				restore()
 				s.bump()
 
+				s.network.SetRoundTrip(virtual.RoundTrip{Min: 20 * time.Millisecond, Max: 20 * time.Millisecond})
 				askAgain(t, s, m)
 				require.Empty(t, m.Keys())
-				etcdtest.Settle()
 				require.Len(t, etcdtest.Keys(t, s.outside, "a/"), 1)
 				require.Empty(t, etcdtest.Keys(t, s.outside, "b/"))
 			})
