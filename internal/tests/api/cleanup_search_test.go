@@ -63,6 +63,21 @@ func TestSearch_FindsALeftoverForTheSecondOfTwoWaiters(t *testing.T) {
 	})
 }
 
+// Each new connection makes the waiter plan a search, which must not put off the one that is planned already.
+func TestSearch_FindsALeftoverWhileConnectionsKeepBreaking(t *testing.T) {
+	runSearch(t, func(t *testing.T, s *service, l *lockTest) {
+		leftover := l.plantLeftover(t, readerOf)
+		s.crowd()
+		startBlocked(t, t.Context(), l.mutex.Lock)
+		for range 10 {
+			l.network.Cut()
+			s.bump()
+			s.Sleep(2300 * time.Millisecond)
+		}
+		require.False(t, l.exists(t, leftover))
+	})
+}
+
 func TestSearch_FindsALeftoverOfAnExtraSession(t *testing.T) {
 	runSearch(t, func(t *testing.T, s *service, l *lockTest) {
 		p := withRole(s)

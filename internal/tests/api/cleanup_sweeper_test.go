@@ -83,6 +83,26 @@ func TestSweeper_FindsALateJoinOnASlowServer(t *testing.T) {
 	}
 }
 
+// The newest keys are read first, so reads that fell behind would never get to the older ones.
+func TestSweeper_KeepsUpWithCallsThatKeepTimingOut(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		l := lockTestIn(s.Bubble, "lock")
+		l.network.SetRoundTrip(virtual.RoundTrip{Min: 3 * time.Second, Max: 3 * time.Second})
+		earlyKeysLeft := func() bool { return len(etcdtest.Keys(t, s.outside, "locks/00")) > 0 } // of the first 10 s
+		for second := 0; second < 15 || earlyKeysLeft(); second++ {
+			require.Less(t, second, 300, "the keys of failed calls stay for as long as the load lasts")
+			for i := range 15 {
+				go func() {
+					ctx, cancel := context.WithTimeout(t.Context(), 2500*time.Millisecond)
+					defer cancel()
+					_ = concurrency.NewMutex(l.session, fmt.Sprintf("locks/%03d/%d", second, i)).Lock(ctx)
+				}()
+			}
+			s.Sleep(time.Second)
+		}
+	})
+}
+
 // The keys of joins that got no response share reads, and one of them may not be read.
 func TestSweeper_RefusedKeyHidesNoOther(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
