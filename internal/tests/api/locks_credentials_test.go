@@ -156,6 +156,43 @@ func TestCredentials_PlaceIsLostDuringAnEarlyProof(t *testing.T) {
 	})
 }
 
+// The call inherits a place during its early proof. A gateway delays its requests for longer than a proof may take, so
+// only a join of its own can get it the lock.
+func TestCredentials_SlowUserGetsTheLockAfterAnEarlyProof(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		held := mustAcquire(t, p.Locks, "lock")
+		require.ErrorIs(t, p.try(t), concurrency.ErrLocked)
+		p.setGateway(func(ctx context.Context, _ *pb.TxnRequest) error {
+			if md, _ := metadata.FromOutgoingContext(ctx); md["user"] != nil {
+				select {
+				case <-time.After(13 * time.Second):
+				case <-ctx.Done():
+				}
+			}
+			return ctx.Err()
+		})
+		ctx, cancel := context.WithTimeout(asUser(t, "guest"), 3*time.Minute)
+		defer cancel()
+		first, giveUp := context.WithCancel(t.Context())
+		startBlocked(t, first, func(ctx context.Context) error { return p.Do(ctx, "lock", noWork) })
+		var rival *concurrency.Held
+		waits := startBlocked(t, t.Context(), func(ctx context.Context) (err error) {
+			rival, err = s.Acquire(ctx, "lock")
+			return err
+		})
+		require.NoError(t, held.Release(t.Context()))
+		require.NoError(t, waits.Wait(t))
+		guest := etcdtest.Go(func() error { return p.Do(ctx, "lock", noWork) })
+		etcdtest.Settle()
+		giveUp()
+		etcdtest.Settle()
+		require.NoError(t, rival.Release(t.Context()))
+		s.Sleep(3 * time.Minute)
+		require.NoError(t, guest.Wait(t))
+	})
+}
+
 func TestCredentials_EarlyProofWithoutASessionTimesOut(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		p := s.process("process", concurrency.WithTTL(5))
