@@ -6,6 +6,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+	"example.com/etcd/concurrency/internal/lease"
 )
 
 func TestExtrasGrowAsFarAsTheyCanBeRenewed(t *testing.T) {
@@ -32,6 +35,33 @@ func TestExtrasOpenInSteps(t *testing.T) {
 		e.opening++
 	}
 	require.Equal(t, maxOpening, e.opening)
+}
+
+// The lease of an idle session is revoked once its last user is done, and would take the lock of a further one with it.
+func TestExtrasGetNoUserWhileTheyAreRetired(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		client, _ := b.Client("process")
+		p := New(client, lease.Config{TTL: 60, Ctx: t.Context()}, "", nil).pool
+		defer p.close(t.Context())
+		main, err := p.useMain(t.Context())
+		require.NoError(t, err)
+		defer main.unuse()
+		main.load.Add(maxLoad)
+
+		require.Nil(t, p.useExtra(main))
+		b.Sleep(time.Second)
+		retired := p.useExtra(main)
+		retired.load.Add(-1) // as if this user had come just after the session was found idle
+		b.Sleep(time.Minute)
+
+		retired.unuse()
+		next := p.useExtra(main)
+		if next != nil {
+			defer next.unuse()
+		}
+		require.Nil(t, next)
+	})
 }
 
 func TestExtrasStayForBurstsThatComeBack(t *testing.T) {
