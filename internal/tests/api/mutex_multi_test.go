@@ -251,6 +251,18 @@ func TestMultiMutex_TooManyNames(t *testing.T) {
 	})
 }
 
+func TestMultiMutex_ManyNamesOnAServerThatAllowsThem(t *testing.T) {
+	t.Parallel()
+	l := lockTestOn(t, etcdtest.New(t, etcdtest.MaxTxnOps(256)))
+	names := make([]string, 65)
+	for i := range names {
+		names[i] = strconv.Itoa(i)
+	}
+	err := l.multi(names...).Do(t.Context(), func(context.Context) error { return nil })
+	require.Empty(t, l.sessionKeys(t))
+	require.NoError(t, err)
+}
+
 // A name may be below another one. Its keys are in the queue of the other, too.
 func TestMultiMutex_NestedNames(t *testing.T) {
 	t.Parallel()
