@@ -595,6 +595,9 @@ func TestHandle_NilArguments(t *testing.T) {
 		require.NoError(t, h.during(t.Context(), func(context.Context) error { return nil }))
 		require.NoError(t, h.take(t.Context()))
 		requireOurPanic(t, func() { h.giveBack(nilCtx) })
+		err := h.giveBack(t.Context())
+		require.Empty(t, l.sessionKeys(t), "a program that recovers can still release the lock")
+		require.NoError(t, err)
 	})
 }
 
