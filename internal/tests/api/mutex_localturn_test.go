@@ -39,6 +39,17 @@ func TestLocalMutex_IsNotPassedOnSoonAfterOrphan(t *testing.T) {
 	})
 }
 
+// Programs that were written for upstream take Header().Revision for their token.
+func TestLocalMutex_HeaderIsPassedOnWithTheLock(t *testing.T) {
+	runPassingOn(t, nil, func(t *testing.T, l *lockTest, m *concurrency.LocalMutex) {
+		token, other := m.Header().Revision, concurrency.NewLocalMutex(l.session, l.name)
+		next := startBlocked(t, t.Context(), other.Lock)
+		require.NoError(t, m.Unlock(t.Context()))
+		require.NoError(t, next.Wait(t))
+		require.Equal(t, token, other.Header().GetRevision())
+	})
+}
+
 func TestLocalMutex_IsReleasedIfTheNextHoldersHookPanics(t *testing.T) {
 	var panics atomic.Bool
 	trace := &concurrency.Trace{Acquired: func(concurrency.LineEvent) {
