@@ -150,6 +150,24 @@ func TestSweeper_SparesTheOlderTicketOfAnotherSession(t *testing.T) {
 	})
 }
 
+// Each eviction plans a read of another key, which must not put off the reads that are planned already.
+func TestSweeper_FindsALateJoinWhileEvictionsGoOn(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		join := l.delayJoin(nil)
+		giveUp(t, l, join)
+		require.True(t, join.land(t).Succeeded)
+
+		other := concurrency.NewMutex(l.session, "other")
+		for began := time.Now(); len(l.sessionKeys(t)) > 0; time.Sleep(30 * time.Millisecond) {
+			require.Less(t, time.Since(began), 10*time.Second, "the key stays for as long as the evictions last")
+			require.NoError(t, other.Lock(t.Context()))
+			l.delete(t, other.Key())
+			require.NoError(t, other.Unlock(t.Context()))
+		}
+	})
+}
+
 // Each eviction has another key read, which must not use up the reads for the late join.
 func TestSweeper_FindsALateJoinAfterManyReadsOfAnotherKey(t *testing.T) {
 	t.Parallel()

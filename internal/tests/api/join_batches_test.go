@@ -223,6 +223,22 @@ func TestSharing_JoinThatFindsItsKeyGoesAlone(t *testing.T) {
 	})
 }
 
+// A join that a proxy has repeated may leave a key behind the holder's. A shared request that is refused reads only the
+// newest key of a queue, which says nothing about who owns.
+func TestSharing_TryThatFindsItsKeyBehindAHolderIsRefused(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		l, ours := &lockTest{outside: s.outside}, session(t, s.unseenProcess().client)
+		lockAll(t, t.Context(), burst, on(session(t, s.outside), lockOf))
+		for i := range burst {
+			l.put(t, fmt.Sprintf("orders/%d/%x", i, ours.Lease()), ours.Lease())
+		}
+
+		together(burst, func(i int) {
+			assert.Equal(t, concurrency.ErrLocked, concurrency.NewMutex(ours, fmt.Sprint("orders/", i)).TryLock(t.Context()))
+		})
+	})
+}
+
 func TestSharing_ReleaseOfATicketThatHasEndedGoesAlone(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		p := s.unseenProcess()

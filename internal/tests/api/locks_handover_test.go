@@ -13,6 +13,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
 )
 
 // A release may join for the next call of its process in the same request. These tests disturb that hand-over.
@@ -72,6 +73,25 @@ func TestLocksHandOver_RepeatedForACallThatFailsLeavesNoKey(t *testing.T) {
 		require.ErrorIs(t, next.Wait(t), rpctypes.ErrPermissionDenied)
 		s.Sleep(time.Second)
 		require.Empty(t, etcdtest.Keys(t, s.outside, "lock/"))
+	})
+}
+
+// The hand-over sees the leftover when the context of the release can serve no further request.
+func TestLocksHandOver_OfACanceledReleaseWaitsForNoLeftover(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		l := lockTestIn(s.Bubble, "lock")
+		locks := openLocks(t, l.client)
+		held := mustAcquire(t, locks, l.name)
+		current, err := locks.Session(t.Context())
+		require.NoError(t, err)
+		l.put(t, withHighIndex(held.Key()), current.Lease())
+		next := startBlocked(t, t.Context(), func(ctx context.Context) error { return locks.Do(ctx, l.name, noWork) })
+
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		l.faults.After(fault.Txn, 1, func(error) { cancel() })
+		require.NoError(t, held.Release(ctx))
+		require.NoError(t, next.Wait(t))
 	})
 }
 

@@ -112,6 +112,29 @@ func TestMissingFields_HeaderOfATransaction(t *testing.T) {
 	})
 }
 
+// Without a revision, the call knows that it has put a key, but has no ticket by which to delete it.
+func TestMissingFields_RevisionOfAJoinThatIsCanceledLeavesNoKey(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		c, _ := b.Client("client", grpc.WithChainUnaryInterceptor(func(
+			rpcCtx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+		) error {
+			err := invoke(rpcCtx, method, req, reply, cc, opts...)
+			if resp, ok := reply.(*pb.TxnResponse); ok && err == nil {
+				resp.Header = &pb.ResponseHeader{}
+				cancel()
+			}
+			return err
+		}))
+
+		require.Equal(t, context.Canceled, concurrency.NewMutex(session(t, c), "lock").Lock(ctx))
+		etcdtest.Settle()
+		require.Empty(t, etcdtest.Keys(t, c, "lock/"))
+	})
+}
+
 // sparseLease forwards what upstream's package calls, and grants leases without a header. Its TimeToLive is timeToLive.
 type sparseLease struct {
 	clientv3.Lease
