@@ -114,6 +114,30 @@ func TestFarBack_RestoreBringsALeftoverBack(t *testing.T) {
 	}
 }
 
+// The restore replaces the waiter's ticket with an older one of the same key, at the head of the queue. A search skips that
+// key, and no connection lasts until an audit.
+func TestFarBack_FindsItsRestoredTicketWhileConnectionsKeepBreaking(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		l := lockTestIn(s.Bubble, "lock")
+		require.NoError(t, l.mutex.Lock(t.Context()))
+		s.crowd()
+		restore := backUp(s.Bubble)
+		require.NoError(t, l.mutex.Unlock(t.Context()))
+		call := startBlocked(t, t.Context(), l.mutex.Lock)
+
+		l.network.Stall(time.Second) // until the restored store has passed the revisions that the waiter has seen
+		restore()
+		s.bump()
+		for cuts := 0; len(l.sessionKeys(t)) > 0; cuts++ {
+			require.Less(t, cuts, 100, "the key blocks the queue for as long as the connections break")
+			l.network.Cut()
+			s.Sleep(2300 * time.Millisecond)
+		}
+		require.ErrorIs(t, promptly(t, call), concurrency.ErrSessionExpired)
+		require.NoError(t, l.session.Ctx().Err(), "the key must go without the lease")
+	})
+}
+
 func TestFarBack_PermitNoticesItsEviction(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		const ahead = 40
