@@ -6,10 +6,12 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/namespace"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
@@ -27,6 +29,29 @@ func TestElection_ResignWithdrawsACampaign(t *testing.T) {
 		require.NoError(t, h.giveBack(t.Context()))
 		require.Len(t, etcdtest.Keys(t, l.outside, l.name), 1)
 		require.Equal(t, concurrency.ErrSessionExpired, campaign.Wait(t))
+	})
+}
+
+// The client itself may do nothing, so the cleanup of the campaign never succeeds.
+func TestElection_ResignWithdrawsACampaignWithItsCredentials(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := s.process("process")
+		p.setGateway(func(ctx context.Context, _ *pb.TxnRequest) error {
+			if md, _ := metadata.FromOutgoingContext(ctx); len(md.Get("user")) == 0 {
+				return rpctypes.ErrGRPCPermissionDenied
+			}
+			return nil
+		})
+		ctx := metadata.AppendToOutgoingContext(t.Context(), "user", "admin")
+		leader, candidate := leadershipOf(session(t, s.outside), "election"), leadershipOf(session(t, p.client), "election")
+		require.NoError(t, leader.take(t.Context()))
+		campaign := startBlocked(t, ctx, candidate.take)
+		s.Sleep(time.Second)
+
+		require.NoError(t, candidate.giveBack(ctx))
+		require.Equal(t, concurrency.ErrSessionExpired, campaign.Wait(t))
+		require.NoError(t, leader.giveBack(t.Context()))
+		etcdtest.WaitKeys(t, s.outside, "election/", 0)
 	})
 }
 

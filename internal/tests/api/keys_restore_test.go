@@ -293,6 +293,25 @@ func TestRestore_WaiterThatGivesUpLeavesNoKey(t *testing.T) {
 	})
 }
 
+// The other handle deletes the restored ticket, which lets a rival in. Nobody has asked for the holder's Ctx.
+func TestRestore_HolderHearsOfALossThatAnotherHandleHasFound(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		l := &lockTest{name: "lock", session: s.current(), outside: s.outside}
+		holder := l.handle()
+		require.NoError(t, holder.Lock(t.Context()))
+		l.put(t, "lock/rival", clientv3.NoLease)
+		restore := backUp(s.Bubble)
+		require.NoError(t, holder.Unlock(t.Context()))
+		l.delete(t, "lock/rival")
+		require.NoError(t, holder.Lock(t.Context()))
+		restore()
+		s.bump()
+
+		require.Equal(t, concurrency.ErrLocked, l.handle().TryLock(t.Context()))
+		require.Empty(t, holder.Key())
+	})
+}
+
 // The restore brings back a key ahead of the holder's.
 func TestRestore_HolderThatTriesAgainLeavesNoKey(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"example.com/etcd/concurrency"
@@ -207,6 +208,31 @@ func TestMultiMutex_LossWhileWaiting(t *testing.T) {
 			l.waitKeys(t, 1)
 		})
 	}
+}
+
+// The handle asks again before its release has returned, so the session still remembers that release.
+func TestMultiMutex_LossWhileWaitingAfterAReleaseLeavesNoKey(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p, l := s.process("process"), &lockTest{outside: s.outside}
+		m := concurrency.NewMultiMutex(session(t, p.client), "a", "b")
+		require.NoError(t, m.Lock(t.Context()))
+		startBlocked(t, t.Context(), lockOf(session(t, s.outside), "a").take)
+
+		var again *etcdtest.Call
+		p.setGateway(func(context.Context, *pb.TxnRequest) error {
+			p.setGateway(nil)
+			again = etcdtest.Go(func() error { return m.Lock(t.Context()) })
+			s.Sleep(100 * time.Millisecond)
+			return nil
+		})
+		require.NoError(t, m.Unlock(t.Context()))
+		s.Sleep(time.Second)
+
+		p.setGateway(refuseJoins)
+		l.delete(t, string(etcdtest.Keys(t, s.outside, "b/")[0].Key))
+		require.Error(t, again.Wait(t))
+		etcdtest.WaitKeys(t, s.outside, "a/", 1)
+	})
 }
 
 // multiTake is a way to take several locks.

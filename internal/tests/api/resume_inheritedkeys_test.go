@@ -51,6 +51,24 @@ func TestInheritedKeys_ThatBlockOnlyOthers(t *testing.T) {
 	})
 }
 
+// The heir gets the other permit when its context can serve no further request.
+func TestInheritedKeys_GoWithACallThatIsCanceledAsItSucceeds(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		l.name = prefix(t)
+		id := granted(t, l.outside, 60)
+		l.put(t, fmt.Sprintf("%s/~p/%x/suffix", l.name, id), id)
+		heir := concurrency.NewSemaphore(session(t, l.client, concurrency.WithLease(id)), l.name, 2)
+
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		l.faults.After(fault.Txn, 1, func(error) { cancel() })
+		require.NoError(t, heir.Acquire(ctx))
+		require.NoError(t, heir.Release(t.Context()))
+		l.waitKeys(t, 0)
+	})
+}
+
 // A process that continues with the lease of its former self finds the keys of that. It takes them over or deletes
 // them, because nobody else would.
 func TestInheritedKeys_DoNotBlockTheirHeir(t *testing.T) {
