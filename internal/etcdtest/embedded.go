@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
 	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
 	"google.golang.org/grpc"
 )
 
@@ -51,7 +52,8 @@ func (c *Cluster) launchEmbedded(i int) (server, error) {
 	cfg.TickMs, cfg.ElectionMs = c.timing()
 	cfg.UnsafeNoFsync = !c.fsync
 	cfg.BcryptCost = 4 // the least: passwords in tests guard nothing
-	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
+	// A fatal error would otherwise end the tests without a word.
+	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop().WithOptions(zap.WithFatalHook(zapcore.WriteThenPanic)))
 	if m.links != nil {
 		// What it calls itself is what tells the proxies who calls.
 		cfg.PeerTLSInfo = transport.TLSInfo{

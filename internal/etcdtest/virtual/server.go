@@ -183,7 +183,7 @@ func (s *Server) config() (config.ServerConfig, error) {
 		TokenTTL:                    d.AuthTokenTTL,
 		CompactHashCheckTime:        d.CompactHashCheckTime,
 		PreVote:                     d.PreVote,
-		Logger:                      zap.New(yielder{zapcore.NewNopCore()}),
+		Logger:                      zap.New(yielder{zapcore.NewNopCore()}, zap.WithFatalHook(zapcore.WriteThenPanic)),
 		UnsafeNoFsync:               true,
 		CompactionBatchLimit:        d.CompactionBatchLimit,
 		CompactionSleepInterval:     d.CompactionSleepInterval,
