@@ -39,8 +39,10 @@ func TestLeftovers_GoWithTheNextCall(t *testing.T) {
 func TestLeftovers_UnderAReservedKey(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		p := s.process("process")
+		lent, err := p.Session(t.Context())
+		require.NoError(t, err)
 		adopted := session(t, p.client, concurrency.WithLease(granted(t, s.outside, 60)))
-		for _, own := range []*concurrency.Session{session(t, p.client), adopted} {
+		for _, own := range []*concurrency.Session{lent, session(t, p.client), adopted} {
 			first, second := permitOf(1)(own, "lock"), permitOf(1)(own, "lock")
 			p.sent()
 			require.NoError(t, first.take(t.Context()))
