@@ -7,54 +7,45 @@ import (
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
 
+	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
-// Another handle overtakes a release, and deletes its ticket. After a restore without a bump, the next join gets the
+// Another handle finds the ticket of a release that is in flight. After a restore without a bump, the next join gets the
 // revision of that ticket, and then the release arrives.
 func TestCleanup_OvertakenReleaseFreesNoLockAfterARestore(t *testing.T) {
 	t.Parallel()
-	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t, l := b.T(), lockTestIn(b, "lock")
-		restore := backUp(b)
-		slow, quick := l.rw(), l.rw()
-		require.NoError(t, slow.Lock(t.Context()))
-		deletion := l.faults.Hold(fault.Txn, 1)
-		release := startBlocked(t, t.Context(), slow.Unlock)
-		require.NoError(t, quick.Lock(t.Context()))
-		require.NoError(t, quick.Unlock(t.Context()))
+	for name, overtake := range map[string]func(*testing.T, *lockTest, *concurrency.RWMutex){
+		"the other handle deletes the ticket": func(t *testing.T, _ *lockTest, quick *concurrency.RWMutex) {
+			require.NoError(t, quick.Lock(t.Context()))
+			require.NoError(t, quick.Unlock(t.Context()))
+		},
+		"the other handle fails to, and gives up": func(t *testing.T, l *lockTest, quick *concurrency.RWMutex) {
+			l.faults.After(fault.Txn, 1, func(error) { l.deny(fault.Txn) })
+			require.Error(t, quick.Lock(t.Context()))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				t, l := b.T(), lockTestIn(b, "lock")
+				restore := backUp(b)
+				slow, quick := l.rw(), l.rw()
+				require.NoError(t, slow.Lock(t.Context()))
+				deletion := l.faults.Hold(fault.Txn, 1)
+				release := startBlocked(t, t.Context(), slow.Unlock)
+				overtake(t, l, quick)
 
-		restore()
-		require.NoError(t, quick.Lock(t.Context()))
-		etcdtest.RequireBlocked(t, release)
-		deletion.Open()
-		require.NoError(t, release.Wait(t))
-		require.True(t, l.isTrue(t, quick.IsOwner()))
-	})
-}
-
-// As above, but the other handle fails to delete the ticket, and gives up.
-func TestCleanup_ReleaseThatACallHasMetFreesNoLockAfterARestore(t *testing.T) {
-	t.Parallel()
-	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t, l := b.T(), lockTestIn(b, "lock")
-		restore := backUp(b)
-		slow, quick := l.rw(), l.rw()
-		require.NoError(t, slow.Lock(t.Context()))
-		deletion := l.faults.Hold(fault.Txn, 1)
-		release := startBlocked(t, t.Context(), slow.Unlock)
-		l.faults.After(fault.Txn, 1, func(error) { l.deny(fault.Txn) })
-		require.Error(t, quick.Lock(t.Context()))
-
-		restore()
-		require.NoError(t, quick.Lock(t.Context()))
-		etcdtest.RequireBlocked(t, release)
-		deletion.Open()
-		require.NoError(t, release.Wait(t))
-		require.True(t, l.isTrue(t, quick.IsOwner()))
-	})
+				restore()
+				require.NoError(t, quick.Lock(t.Context()))
+				etcdtest.RequireBlocked(t, release)
+				deletion.Open()
+				require.NoError(t, release.Wait(t))
+				require.True(t, l.isTrue(t, quick.IsOwner()))
+			})
+		})
+	}
 }
 
 // holdAfterABackup makes l.mutex hold the lock. The function that it returns restores a backup with an older ticket of

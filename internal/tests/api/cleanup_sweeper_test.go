@@ -150,6 +150,14 @@ func TestSweeper_SparesTheOlderTicketOfAnotherSession(t *testing.T) {
 	})
 }
 
+// releaseEvicted locks m, deletes its key, and unlocks it. The release finds the key gone, so the sweeper reads it once.
+func (l *lockTest) releaseEvicted(t *testing.T, m *concurrency.Mutex) {
+	t.Helper()
+	require.NoError(t, m.Lock(t.Context()))
+	l.delete(t, m.Key())
+	require.NoError(t, m.Unlock(t.Context()))
+}
+
 // Each eviction plans a read of another key, which must not put off the reads that are planned already.
 func TestSweeper_FindsALateJoinWhileEvictionsGoOn(t *testing.T) {
 	t.Parallel()
@@ -161,9 +169,7 @@ func TestSweeper_FindsALateJoinWhileEvictionsGoOn(t *testing.T) {
 		other := concurrency.NewMutex(l.session, "other")
 		for began := time.Now(); len(l.sessionKeys(t)) > 0; time.Sleep(30 * time.Millisecond) {
 			require.Less(t, time.Since(began), 10*time.Second, "the key stays for as long as the evictions last")
-			require.NoError(t, other.Lock(t.Context()))
-			l.delete(t, other.Key())
-			require.NoError(t, other.Unlock(t.Context()))
+			l.releaseEvicted(t, other)
 		}
 	})
 }
@@ -176,9 +182,7 @@ func TestSweeper_FindsALateJoinAfterManyReadsOfAnotherKey(t *testing.T) {
 		giveUp(t, l, join)
 		other := concurrency.NewMutex(l.session, "other")
 		for range 20 {
-			require.NoError(t, other.Lock(t.Context()))
-			l.delete(t, other.Key())
-			require.NoError(t, other.Unlock(t.Context()))
+			l.releaseEvicted(t, other)
 			time.Sleep(time.Second)
 		}
 
@@ -230,9 +234,7 @@ func TestSweeper_FindsALateJoinAfterAnOvertakenRead(t *testing.T) {
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		first := l.faults.HoldAnswer(fault.Get, 1)
 		for range 2 {
-			require.NoError(t, l.mutex.Lock(t.Context()))
-			l.delete(t, l.mutex.Key())
-			require.NoError(t, l.mutex.Unlock(t.Context()))
+			l.releaseEvicted(t, l.mutex)
 			time.Sleep(200 * time.Millisecond)
 		}
 		l.loseJoins(t, "other") // its read takes the second one along

@@ -323,9 +323,7 @@ func TestCleanup_LateJoinAfterAnEvictionElsewhere(t *testing.T) {
 		giveUp(t, l, kv)
 		time.Sleep(time.Minute)
 		other := concurrency.NewMutex(l.session, "other")
-		require.NoError(t, other.Lock(t.Context()))
-		l.delete(t, other.Key())
-		require.NoError(t, other.Unlock(t.Context()))
+		l.releaseEvicted(t, other)
 		time.Sleep(time.Second)
 
 		require.True(t, kv.land(t).Succeeded)

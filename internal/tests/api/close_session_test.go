@@ -152,31 +152,23 @@ func TestSession_EndsACallWhoseContextAsksTheSession(t *testing.T) {
 	}
 }
 
-// guardedContext is a context whose Done method takes a lock of the program.
-type guardedContext struct {
-	context.Context
-	guard chan struct{} // unlike a mutex, it lets virtual time go on
-}
-
-func (ctx guardedContext) Done() <-chan struct{} {
-	ctx.guard <- struct{}{}
-	defer func() { <-ctx.guard }()
-	return ctx.Context.Done()
-}
-
 // A program may guard its current session with a lock, under which it also closes that session.
 func TestSession_CloseDoesNotWaitForTheContextOfACall(t *testing.T) {
 	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
-		ctx := guardedContext{t.Context(), make(chan struct{}, 1)}
+		guard := make(chan struct{}, 1) // unlike a mutex, it lets virtual time go on
+		ctx := hookedContext{t.Context(), func() {
+			guard <- struct{}{}
+			<-guard
+		}}
 		l.faults.Hold(fault.Txn, 1)
 		call := startBlocked(t, ctx, l.mutex.Lock)
 
-		ctx.guard <- struct{}{}
+		guard <- struct{}{}
 		closing := etcdtest.Go(l.session.Close)
 		time.Sleep(time.Second)
 		waited := closing.Running()
-		<-ctx.guard
+		<-guard
 
 		require.False(t, waited)
 		require.NoError(t, closing.Wait(t))

@@ -42,7 +42,7 @@ func TestElection_ResignWithdrawsACampaignWithItsCredentials(t *testing.T) {
 			}
 			return nil
 		})
-		ctx := metadata.AppendToOutgoingContext(t.Context(), "user", "admin")
+		ctx := asUser(t, "admin")
 		leader, candidate := leadershipOf(session(t, s.outside), "election"), leadershipOf(session(t, p.client), "election")
 		require.NoError(t, leader.take(t.Context()))
 		campaign := startBlocked(t, ctx, candidate.take)

@@ -312,17 +312,24 @@ func TestRestore_HolderHearsOfALossThatAnotherHandleHasFound(t *testing.T) {
 	})
 }
 
+// holdBehind acquires with lock after former has had its turn, and then restores a backup in which former still holds.
+func (s *service) holdBehind(former *concurrency.Mutex, lock func(context.Context) error) {
+	t := s.T()
+	t.Helper()
+	require.NoError(t, former.Lock(t.Context()))
+	call := startBlocked(t, t.Context(), lock)
+	restore := backUp(s.Bubble)
+	require.NoError(t, former.Unlock(t.Context()))
+	require.NoError(t, call.Wait(t))
+	restore()
+	s.bump()
+}
+
 // The restore brings back a key ahead of the holder's.
 func TestRestore_HolderThatTriesAgainLeavesNoKey(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		former, holder := concurrency.NewMutex(session(t, s.outside), "lock"), concurrency.NewMutex(s.current(), "lock")
-		require.NoError(t, former.Lock(t.Context()))
-		call := startBlocked(t, t.Context(), holder.Lock)
-		restore := backUp(s.Bubble)
-		require.NoError(t, former.Unlock(t.Context()))
-		require.NoError(t, call.Wait(t))
-		restore()
-		s.bump()
+		s.holdBehind(former, holder.Lock)
 		require.Equal(t, concurrency.ErrLocked, holder.TryLock(t.Context()))
 		require.NoError(t, etcdtest.Go(func() error { return former.Lock(t.Context()) }).Wait(t))
 	})
@@ -345,13 +352,7 @@ func TestRestore_MultiMutexThatAsksAgainLeavesNoKey(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runService(t, func(t *testing.T, s *service) {
 				former, m := concurrency.NewMutex(session(t, s.outside), "a"), concurrency.NewMultiMutex(s.current(), "a", "b")
-				require.NoError(t, former.Lock(t.Context()))
-				call := startBlocked(t, t.Context(), m.Lock)
-				restore := backUp(s.Bubble)
-				require.NoError(t, former.Unlock(t.Context()))
-				require.NoError(t, call.Wait(t))
-				restore()
-				s.bump()
+				s.holdBehind(former, m.Lock)
 
 				s.network.SetRoundTrip(virtual.RoundTrip{Min: 20 * time.Millisecond, Max: 20 * time.Millisecond})
 				askAgain(t, s, m)

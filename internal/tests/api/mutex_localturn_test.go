@@ -69,7 +69,7 @@ func TestLocalMutex_IsReleasedIfTheNextHoldersHookPanics(t *testing.T) {
 	})
 }
 
-// A hookedContext calls a function when a call first asks for its channel, which it does as it begins to wait.
+// A hookedContext calls a function whenever it is asked for its channel, as by a call that begins to wait.
 type hookedContext struct {
 	context.Context
 	onWait func()
