@@ -15,6 +15,7 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 func TestSession_CloseContext(t *testing.T) {
@@ -198,6 +199,23 @@ func TestSession_CloseRetriesOverTransientFaults(t *testing.T) {
 	require.NoError(t, s.Close())
 	require.Equal(t, 3, f.Count(fault.Revoke))
 	require.False(t, lives(t, c, s.Lease()))
+}
+
+// etcd gives the lease a new TTL when it is back, so the key would block the lock for that long.
+func TestSession_CloseOfAnExpiredSessionTriesForATTL(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, l := b.T(), lockTestIn(b, "lock", concurrency.WithTTL(30))
+		require.NoError(t, l.mutex.Lock(t.Context()))
+		closing := etcdtest.Go(func() error {
+			<-l.session.Done()
+			return l.session.Close()
+		})
+
+		require.NoError(t, b.Restart(45*time.Second))
+		require.NoError(t, within(t, stallTime, func() error { return closing.Wait(t) }))
+		require.Empty(t, etcdtest.Keys(t, l.outside, "lock/"))
+	})
 }
 
 func TestSession_CloseThatFailedCanBeRetried(t *testing.T) {

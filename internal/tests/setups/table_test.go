@@ -27,7 +27,7 @@ var constructors = []setup{
 	{
 		name:  "NewCtxClient, lender closed",
 		build: []step{ctxClient, borrowAPIs}, change: closeLender, breaks: true,
-		accepted: []accepted{waitersKeyStays, closeRunsOutOfTime},
+		accepted: []accepted{waitersKeyStays},
 	},
 	{
 		name:  "NewKVFromKVClient, NewLeaseFromLeaseClient, NewWatchFromWatchClient",
@@ -36,7 +36,7 @@ var constructors = []setup{
 	{
 		name:  "NewCtxClient, connection closed",
 		build: []step{ctxClient, borrowConnection}, change: closeLendersConnection, breaks: true,
-		accepted: []accepted{leaseCannotBeChecked, closeRunsOutOfTime},
+		accepted: []accepted{leaseCannotBeChecked},
 	},
 	{name: "struct literal", build: []step{structLiteral}, passCtx: true, breaks: true}, // a Locker has no context
 	{name: "shallow copy in a namespace", server: withAuth, build: []step{login, shallowCopy, inNamespace}},
@@ -149,6 +149,6 @@ var methods = []setup{
 	{
 		name:   "Client.ActiveConnection closed",
 		change: closeConnection, breaks: true,
-		accepted: []accepted{leaseCannotBeChecked, closeRunsOutOfTime},
+		accepted: []accepted{leaseCannotBeChecked},
 	},
 }
