@@ -68,7 +68,7 @@ func TestCron_RunsOnceEveryMinute(t *testing.T) {
 				t.Errorf("a replica ended with %v", err)
 			}
 		}
-		if d := time.Since(begin); d > time.Second {
+		if d := time.Since(begin); d > 5*time.Second {
 			t.Errorf("the shutdown took %v", d)
 		}
 	})

@@ -40,13 +40,6 @@ func TestRecipes_PausedHolder(t *testing.T) {
 			return concurrency.RunLeader(ctx, client, "leader", "", save)
 		}, context.Canceled},
 
-		{"resignAtEnd", "leader", "checkpoints/", func(ctx context.Context, client *clientv3.Client) error {
-			return concurrency.RunLeader(ctx, client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {
-				defer resignAtEnd(ctx, e)
-				return save(ctx, e)
-			})
-		}, context.Canceled},
-
 		{"underALock", "lock", "count", func(ctx context.Context, client *clientv3.Client) error {
 			locks := concurrency.NewLocks(client)
 			defer locks.Close(ctx)

@@ -49,7 +49,11 @@ var freeInTTL = &rule{"the rival gets in within a TTL", func(p *process) bool {
 var callReturns = &rule{"the call returns in time", func(p *process) bool {
 	// Until a step interrupts it, a call may wait for its turn and for etcd.
 	uninterrupted := max(p.at(p.firstEnding()), p.idle(), p.reachable(), p.turn()) + soon
-	interrupted := max(p.at(p.interruptions()...), p.idle()) + time.Second + moment
+	patience := time.Second
+	if p.owner == runLeader {
+		patience = 5 * time.Second
+	}
+	interrupted := max(p.at(p.interruptions()...), p.idle()) + patience + moment
 	return p.at(callReturned) <= min(uninterrupted, interrupted)
 }}
 

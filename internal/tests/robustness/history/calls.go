@@ -9,6 +9,9 @@ import (
 	"time"
 )
 
+// farewell is how much longer than other calls RunLeader may take to return, because it waits for etcd to delete its key.
+const farewell = 4 * time.Second
+
 // checkCalls finds calls that returned more than overdue after the end of their context, or after [Call.Due].
 func checkCalls(h History, overdue time.Duration, tally Tally) (found []Violation) {
 	for _, c := range all(h, func(r Record) *Call { return r.Call }) {
@@ -20,8 +23,13 @@ func checkCalls(h History, overdue time.Duration, tally Tally) (found []Violatio
 			continue
 		}
 
+		limit := overdue
+		if strings.HasPrefix(c.Op, "RunLeader") {
+			limit += farewell
+		}
+
 		tally.Judge("wait")
-		if late := c.Return - due; late > overdue {
+		if late := c.Return - due; late > limit {
 			found = append(found, Violation{"wait", c.Package, due, fmt.Sprintf(
 				"%v: %s of %q returned %v after %s", c.Who, c.Op, c.Name, late, what)})
 		}
