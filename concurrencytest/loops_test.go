@@ -213,7 +213,7 @@ func pollWithoutPause(ctx context.Context, client *clientv3.Client, _ string, wo
 
 // A loop is safe if it is the zero value.
 type loop struct {
-	maxFailures      int  // of NewSession; 0 for no limit
+	maxFailures      int  // of NewSession, which then gets a timeout; 0 for no limit
 	endsAfterFailure bool // of Campaign
 	endsAfterTerm    bool
 	keepsSession     bool // after Campaign has failed
@@ -238,7 +238,7 @@ func (l loop) run(ctx context.Context, client *clientv3.Client, name string, wor
 
 	stopWork := func() {}
 	for failures := 0; ctx.Err() == nil; time.Sleep(time.Second + l.backoff) {
-		s, err := concurrency.NewSession(client, concurrency.WithTTL(30), concurrency.WithContext(ctx))
+		s, err := l.open(ctx, client)
 		if err != nil {
 			failures++
 			if failures == l.maxFailures {
@@ -263,6 +263,16 @@ func (l loop) run(ctx context.Context, client *clientv3.Client, name string, wor
 		}
 	}
 	return ctx.Err()
+}
+
+func (l loop) open(ctx context.Context, client *clientv3.Client) (*concurrency.Session, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	timeout := time.AfterFunc(30*time.Second, cancel)
+	defer timeout.Stop()
+	if l.maxFailures == 0 {
+		timeout.Stop()
+	}
+	return concurrency.NewSession(client, concurrency.WithTTL(30), concurrency.WithContext(ctx))
 }
 
 func (l loop) campaign(ctx context.Context, s *concurrency.Session, name string) error {

@@ -152,8 +152,7 @@ func TestRestoredToken_LoginDuringTheCheckIsEnough(t *testing.T) {
 		r.loginDelays <- 10*time.Second + 500*time.Millisecond // the check begins after a TTL
 		r.loginDelays <- 0
 
-		_, err := concurrency.NewSession(r.client, concurrency.WithTTL(10))
-		require.ErrorIs(t, err, context.DeadlineExceeded)
+		session(t, r.client, concurrency.WithTTL(10))
 		time.Sleep(time.Minute)
 		require.Len(t, r.loginDelays, 1, "there was a second login")
 	})

@@ -35,10 +35,14 @@ func TestStructLiteral_IsAClient(t *testing.T) {
 		require.NoError(t, waiting.Wait(t))
 
 		network.Stall(time.Minute) // the errors of an outage name the endpoints
-		_, err := concurrency.NewSession(c, concurrency.WithTTL(shortTTL))
-		require.ErrorIs(t, err, context.DeadlineExceeded)
+		opening := etcdtest.Go(func() error {
+			_, err := concurrency.NewSession(c, concurrency.WithTTL(shortTTL))
+			return err
+		})
+		b.Sleep(2 * shortTTL * time.Second)
 		require.ErrorIs(t, locks.Health(), concurrency.ErrUnavailable)
 		b.Sleep(time.Minute)
+		require.NoError(t, opening.Wait(t))
 		require.NoError(t, locks.Close(t.Context()))
 	})
 }

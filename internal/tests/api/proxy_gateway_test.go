@@ -126,7 +126,5 @@ func TestGateway_UntrustedCertificateIsNamed(t *testing.T) {
 	candidate, stop := runWithStatus(t, c, "mine")
 	defer stop()
 	etcdtest.Eventually(t, func() bool { return strings.Contains(candidate.Health().Error(), reason) }, "Health names the reason")
-	_, err = concurrency.NewSession(c, concurrency.WithTTL(1))
-	require.ErrorIs(t, err, context.DeadlineExceeded)
-	require.ErrorContains(t, err, reason)
+	require.ErrorContains(t, whyNewSessionWaits(t, c, concurrency.WithTTL(1)), reason)
 }

@@ -104,8 +104,7 @@ func TestErrorText_OfAFailedDial(t *testing.T) {
 		defer c.Close()
 
 		r := &record{}
-		_, err = concurrency.NewSession(c, r.option())
-		requireOneLine(t, err)
+		requireOneLine(t, whyNewSessionWaits(t, c, r.option(), concurrency.WithTTL(shortTTL)))
 
 		locks := concurrency.NewLocks(c, r.option())
 		defer locks.Close(t.Context())

@@ -131,7 +131,6 @@ func TestPastDeadline_TimeoutsStillApplyInAnOutage(t *testing.T) {
 			func() error { return m.Unlock(ctx) },
 			func() error { return s.CloseContext(ctx) },
 			func() error { return locks.Do(ctx, "lock", noWork, concurrency.MaxWait(time.Second)) },
-			func() error { _, err := concurrency.NewSession(c, ttl, concurrency.WithContext(ctx)); return err },
 		} {
 			_ = within(t, (shortTTL+2)*time.Second, call)
 		}

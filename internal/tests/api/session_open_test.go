@@ -33,9 +33,7 @@ func TestNewSession_NamesTheServersThatDoNotAnswer(t *testing.T) {
 		c := etcdtest.Dial(t, endpoint)
 		c.ActiveConnection().Connect()
 		etcdtest.Eventually(t, func() bool { return c.ActiveConnection().GetState() == state }, "%v", state)
-		s, err := concurrency.NewSession(c, concurrency.WithTTL(1))
-		require.Nil(t, s)
-		require.ErrorIs(t, err, context.DeadlineExceeded)
+		err := whyNewSessionWaits(t, c, concurrency.WithTTL(1))
 		require.ErrorContains(t, err, "concurrency: NewSession: no server of ["+endpoint+"] (connection "+state.String()+")")
 		require.ErrorContains(t, err, "granted a lease within 1s")
 	}

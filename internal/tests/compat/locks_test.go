@@ -22,7 +22,6 @@ var lockRows = []row{
 	{"L1", "a waiter learns at once that its key is gone", []part{
 		{name: "revoked", run: revokedWaiter, pairs: true, upstream: "still waiting"},
 		{name: "deleted", run: deletedWaiter, form: eitherForm, pairs: true, upstream: "still waiting"},
-		{name: "expired", run: expiredWaiter, on: virtualServer, paths: remotePaths, form: eitherForm, pairs: true, upstream: "still waiting"},
 	}},
 	{"L2", "Lock checks its own ticket, not a later one with the same key", []part{
 		{name: "sibling gives up", run: siblingGivesUp, form: eitherForm, upstream: "two hold at once"},
@@ -47,8 +46,8 @@ var lockRows = []row{
 		{name: "cut", run: compactedWait, on: ownServer, paths: remotePaths, pairs: true, upstream: "compacted"},
 		{name: "before a watch", run: compactedBeforeWatch, on: ownServer, pairs: true, upstream: "compacted"},
 	}},
-	{"L7", "a wait without a quorum ends with the session, or continues when the quorum returns", []part{
-		{name: "ends", run: quorumLost, on: threeMembers, form: eitherForm, upstream: "still waiting"},
+	{"L7", "a wait outlasts an outage, and continues when the quorum returns", []part{
+		{name: "expired", run: expiredWaiter, on: virtualServer, paths: remotePaths, form: eitherForm, pairs: true},
 		{name: "goes on", run: quorumReturns, on: threeMembers, form: eitherForm},
 	}},
 	{"L9", "Unlock and Resign delete only the ticket that this handle took", []part{
@@ -136,14 +135,17 @@ func deletedWaiter(e *env) error {
 	})
 }
 
-// The waiter can't reach a server and knows by itself that its lease is gone.
+// The waiter can't reach a server for longer than its lease lives.
 func expiredWaiter(e *env) error {
 	const ttl = 2
 	holder, waiter := e.party(partyOptions{}), e.party(partyOptions{ttl: ttl, proxy: true})
 	e.must(holder.acquire(e.Context()))
 	call := waiter.queue(e.Context(), 2)
 	waiter.network.Stall(time.Hour)
-	return ends(call, ttl*time.Second+e.soon(), e.lib.ErrSessionExpired)
+	if returned(call, 5*ttl*time.Second) {
+		return fmt.Errorf("the wait ended: %w", call.Err())
+	}
+	return nil
 }
 
 // A holds; s.m1 waits; s.m2 waits with the same key and gives up; C queues; s.m3
@@ -445,9 +447,9 @@ func compactedBeforeWatch(e *env) error {
 }
 
 // withoutQuorum has a waiter on member 0, and stops the others.
-func withoutQuorum(e *env, ttl int) (holder, waiter *party, call *etcdtest.Call) {
+func withoutQuorum(e *env) (holder, waiter *party, call *etcdtest.Call) {
 	c := e.cluster
-	waiter = e.party(partyOptions{ttl: ttl, client: e.client(c.Endpoint(0))})
+	waiter = e.party(partyOptions{ttl: 60, client: e.client(c.Endpoint(0))})
 	holder = e.party(partyOptions{})
 	e.must(holder.acquire(e.Context()))
 	call = waiter.queue(e.Context(), 2)
@@ -459,14 +461,8 @@ func withoutQuorum(e *env, ttl int) (holder, waiter *party, call *etcdtest.Call)
 	return holder, waiter, call
 }
 
-func quorumLost(e *env) error {
-	const ttl = 10
-	_, _, call := withoutQuorum(e, ttl)
-	return ends(call, ttl*time.Second+e.soon(), e.lib.ErrSessionExpired)
-}
-
 func quorumReturns(e *env) error {
-	holder, waiter, call := withoutQuorum(e, 60)
+	holder, waiter, call := withoutQuorum(e)
 	member := etcdtest.Dial(e, e.cluster.Endpoint(0))
 	etcdtest.Eventually(e, func() bool {
 		status, err := member.Status(e.Context(), e.cluster.Endpoint(0))

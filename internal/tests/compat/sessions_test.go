@@ -44,14 +44,14 @@ var sessionRows = []row{
 		{name: "closed", run: causeClosed},
 		{name: "orphaned", run: causeOrphaned},
 	}},
-	{"S4", "NewSession times out, leaks no lease, and rejects a lease that does not exist", []part{
+	{"S4", "NewSession waits for etcd, leaks no lease, and rejects a lease that does not exist", []part{
 		{name: "no such lease", run: noSuchLease, upstream: "returned <nil>"},
-		{name: "no answer", run: noAnswer, paths: remotePaths, upstream: "blocked"},
+		{name: "no answer", run: noAnswer, on: virtualServer, paths: remotePaths},
 		{name: "context", run: noAnswerContext, paths: remotePaths},
 		{name: "gives back", run: givesBack, on: ownServer, upstream: "the lease is left"},
 		{name: "client closed", run: clientClosed, on: realServer},
 	}},
-	{"S5", "Close is idempotent, and blocks no longer than the lease lives", []part{
+	{"S5", "Close is idempotent, and blocks no longer than the lease's TTL", []part{
 		{name: "twice", run: closeTwice, upstream: "requested lease not found"},
 		{name: "bounded", run: closeBounded, on: virtualServer, paths: remotePaths, upstream: "blocked"},
 	}},
@@ -310,10 +310,7 @@ func noAnswer(e *env) error {
 		_, err := e.lib.Open(client, library.SessionOptions{TTL: ttl})
 		return err
 	})
-	if !returned(call, ttl*time.Second+e.soon()) {
-		return errors.New("blocked")
-	}
-	if !errors.Is(call.Err(), context.DeadlineExceeded) {
+	if returned(call, 5*ttl*time.Second) {
 		return fmt.Errorf("returned %w", call.Err())
 	}
 	return nil

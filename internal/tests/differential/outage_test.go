@@ -1,8 +1,6 @@
 package differential
 
 import (
-	"context"
-	"errors"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -51,9 +49,7 @@ func (w *world) callInOutage(s step) (result func() string) {
 	}
 	opening := etcdtest.Go(func() error {
 		session, err := w.lib.Open(w.client, library.SessionOptions{TTL: usualTTL})
-		if errors.Is(err, context.DeadlineExceeded) {
-			return errors.New("DeadlineExceeded")
-		} else if err != nil {
+		if err != nil {
 			return err
 		}
 		return session.Close()

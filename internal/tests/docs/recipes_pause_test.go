@@ -15,6 +15,9 @@ import (
 	"example.com/etcd/concurrency/internal/tests/docs/writes"
 )
 
+// outage is longer than the TTL of any recipe.
+const outage = 100 * time.Second
+
 // TestRecipes_PausedHolder pauses each recipe as it sends its write, until its lease has expired. The write arrives when a
 // successor holds the name, but has not written yet, so that no conflict can stop it.
 func TestRecipes_PausedHolder(t *testing.T) {
@@ -29,11 +32,6 @@ func TestRecipes_PausedHolder(t *testing.T) {
 			return concurrency.RunLeader(ctx, client, "leader", "", func(ctx context.Context, e *concurrency.Election) error {
 				return checkpoint(ctx, e, "late")
 			}, concurrency.WithRestart(func(error) {}))
-		}, context.Canceled},
-
-		{"elect", "leaders/cleaner", "checkpoints/", func(ctx context.Context, client *clientv3.Client) error {
-			elect(ctx, client, save)
-			return ctx.Err()
 		}, context.Canceled},
 
 		{"retryCheckpoint", "leader", "checkpoints/", func(ctx context.Context, client *clientv3.Client) error {

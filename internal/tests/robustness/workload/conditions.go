@@ -169,6 +169,14 @@ func (c *Conditions) longestUndisturbed(s Span, others ...Span) time.Duration {
 	return longestFree(s, c.calls, c.retries, others)
 }
 
+// longestFaultless returns the longest part of a span in which neither a call nor a renewal could fail, and no connection
+// was silent.
+func (c *Conditions) longestFaultless(s Span) time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return longestFree(s, c.calls, c.renewals, c.retries, c.silences)
+}
+
 // longestCalm returns the longest part of a span in which no call could fail, no connection was silent, and no round
 // trip was longer than the limit.
 func (c *Conditions) longestCalm(s Span, limit time.Duration) time.Duration {

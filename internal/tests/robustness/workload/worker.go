@@ -86,6 +86,7 @@ type call struct {
 	lease    clientv3.LeaseID
 	kind     string        // of the lock for which it asks, see history.Hold
 	also     []string      // the further names of a MultiMutex
+	turn     bool          // it is made for a [turn], so its Lock is not that of a Mutex
 	through  *Node         // whose client it uses; nil: the worker's
 	limit    time.Duration // of its context; 0: none; negative: the context has ended before the call
 	due      time.Duration // the longest that this package may take; 0: any time
@@ -101,8 +102,12 @@ type pendingCall struct {
 // call makes a call, records it, and checks what is promised of it.
 func (w *worker) call(ctx context.Context, c call, f func(context.Context) error) error {
 	record := history.Call{Who: w.who, Op: c.op, Name: c.name, Lease: int64(c.lease), Call: w.Now()}
+	pending := &pendingCall{op: c.op, name: c.name, since: record.Call}
 	if c.due > 0 && w.here() {
-		record.Due = record.Call + c.due
+		pending.due = record.Call + c.due
+	}
+	if c.op != "NewSession" { // which takes longer in an outage, see [worker.checkOpening]
+		record.Due = pending.due
 	}
 	if c.limit != 0 {
 		limited, cancel := context.WithTimeout(ctx, c.limit)
@@ -110,7 +115,6 @@ func (w *worker) call(ctx context.Context, c call, f func(context.Context) error
 		ctx = limited
 	}
 	ended, lost := w.endOf(ctx), w.lossOf(c)
-	pending := &pendingCall{c.op, c.name, record.Call, record.Due}
 	w.setPending(pending, true)
 	err := f(ctx)
 	w.setPending(pending, false)

@@ -1,0 +1,116 @@
+package api_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+	"google.golang.org/grpc/codes"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+)
+
+// warningsOf gives the client a logger, and returns what the library writes to it.
+func warningsOf(c *clientv3.Client) func() []observer.LoggedEntry {
+	core, logs := observer.New(zap.WarnLevel)
+	c.WithLogger(zap.New(core))
+	return func() []observer.LoggedEntry { return logs.FilterMessageSnippet("concurrency: ").All() }
+}
+
+// whyNewSessionWaits returns the error in the first warning of a NewSession, and cancels the call.
+func whyNewSessionWaits(t *testing.T, c *clientv3.Client, opts ...concurrency.SessionOption) error {
+	t.Helper()
+	warnings := warningsOf(c)
+	ctx, cancel := context.WithCancel(t.Context())
+	call := opens(c, append(opts, concurrency.WithContext(ctx))...)
+	etcdtest.Eventually(t, func() bool { return len(warnings()) > 0 }, "a warning")
+	cancel()
+	require.Equal(t, context.Canceled, call.Wait(t))
+
+	fields := warnings()[0].Context
+	return fields[len(fields)-1].Interface.(error)
+}
+
+// opens starts a NewSession.
+func opens(c *clientv3.Client, opts ...concurrency.SessionOption) *etcdtest.Call {
+	return etcdtest.Go(func() error {
+		_, err := concurrency.NewSession(c, opts...)
+		return err
+	})
+}
+
+func TestNewSession_WaitsOutAnOutage(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, network := remote(b)
+		warnings, given := warningsOf(c), granted(t, c, 3600)
+		network.Stall(10 * time.Minute)
+		calls := []*etcdtest.Call{opens(c, concurrency.WithTTL(10), concurrency.WithLease(given))}
+		for range 20 {
+			calls = append(calls, opens(c, concurrency.WithTTL(10)))
+		}
+
+		b.Sleep(9 * time.Second)
+		require.Empty(t, warnings())
+		b.Sleep(2 * time.Second)
+		require.Len(t, warnings(), 1)
+
+		b.Sleep(10*time.Minute - 11*time.Second)
+		for _, call := range calls {
+			require.NoError(t, within(t, time.Second, func() error { return call.Wait(t) }))
+		}
+		require.InDelta(t, 9, len(warnings()), 1, "about one a minute, for all calls together")
+	})
+}
+
+func TestNewSession_StopsWaitingAtOnce(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, network := remote(b)
+		network.Stall(time.Hour)
+		limited, cancel := context.WithTimeout(t.Context(), 25*time.Second)
+		defer cancel()
+		timingOut := opens(c, concurrency.WithTTL(10), concurrency.WithContext(limited))
+		unlimited := opens(c, concurrency.WithTTL(10))
+
+		<-limited.Done()
+		require.Equal(t, context.DeadlineExceeded, within(t, time.Millisecond, func() error { return timingOut.Wait(t) }))
+		c.Close()
+		require.Equal(t, context.Canceled, within(t, time.Millisecond, func() error { return unlimited.Wait(t) }))
+	})
+}
+
+func TestNewSession_WaitsOnlyIfAGatewaySaysUnavailable(t *testing.T) {
+	t.Parallel()
+	const status = "unexpected HTTP status code received from server: "
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, _, f := interceptedRemote(b)
+		f.Refuse(fault.Grant, 1000, codes.Unimplemented, status+"404 (Not Found)")
+		require.ErrorContains(t, opens(c, concurrency.WithTTL(5)).Wait(t), "404 (Not Found)")
+
+		f.Clear()
+		f.Refuse(fault.Grant, 1000, codes.Unavailable, status+"503 (Service Unavailable)")
+		require.ErrorContains(t, whyNewSessionWaits(t, c, concurrency.WithTTL(5)), "503 (Service Unavailable)")
+	})
+}
+
+// The lease has so little time left that NewSession waits for its first renewal.
+func TestNewSession_DoesNotWaitOutRefusedRenewals(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, _, f := interceptedRemote(b)
+		given := granted(t, c, 10)
+		b.Sleep(8 * time.Second)
+		f.Refuse(fault.KeepAliveOnce, 1000, codes.PermissionDenied, "etcdserver: permission denied")
+
+		err := opens(c, concurrency.WithLease(given), concurrency.WithSafetyMargin(3*time.Second)).Wait(t)
+		require.ErrorContains(t, err, "permission denied")
+	})
+}

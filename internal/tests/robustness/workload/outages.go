@@ -1,0 +1,71 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/rawclient"
+	"example.com/etcd/concurrency/internal/tests/robustness/history"
+)
+
+// This file checks the calls that wait out an outage: NewSession, Mutex.Lock and Election.Campaign.
+
+// checkOpening checks that NewSession has neither given up in an outage, nor waited for long after it. One attempt takes up
+// to c.due, and the one that a fault has hit may be followed by another.
+func (w *worker) checkOpening(c call, r history.Call, err error) {
+	w.expect("error", !isOutage(err), "NewSession has given up in an outage: %v", err)
+
+	during := Span{r.Call, r.Return}
+	w.atTheEnd(func() {
+		bound := c.due + time.Second
+		if recent := w.lookBack(during); w.longestFaultless(recent) < recent.Length() {
+			bound += c.due
+		}
+		w.judgeWait(c, during, w.longestFaultless(during), bound)
+	})
+}
+
+// unavailable lists the statuses with which a gateway says that it can't reach etcd for now.
+var unavailable = []int{http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout}
+
+// isOutage reports whether err is a timeout of the opening of a session, with none of the reasons for which NewSession may
+// return one.
+func isOutage(err error) bool {
+	if !errors.Is(err, context.DeadlineExceeded) {
+		return false
+	}
+	if status := rawclient.HTTPStatus(err); status != 0 {
+		return slices.Contains(unavailable, status)
+	}
+	return !injected(err) && !strings.Contains(err.Error(), "a renewal takes longer than")
+}
+
+// mayOutlast reports whether a call whose session was lost has to wait for etcd before it fails.
+func (w *worker) mayOutlast(c call) bool {
+	likeUpstream := c.op == "Campaign" || c.op == "Lock" && !c.turn
+	return likeUpstream && !w.session.lent && errors.Is(context.Cause(w.session.Ctx()), concurrency.ErrDeadline)
+}
+
+// checkOutlasting checks a call whose session has passed its deadline at the given time. It may wait for a read, and then
+// for a TTL.
+func (w *worker) checkOutlasting(c call, r history.Call, lost time.Duration) {
+	ttl, during := w.session.ttl, Span{lost, r.Return}
+	w.atTheEnd(func() {
+		trip, silent, _ := w.unaffected(during)
+		w.judgeWait(c, during, w.longestUndisturbed(during), time.Second+silent+trip+ttl+w.Plan.allowance())
+	})
+}
+
+// judgeWait judges a call that has waited for a span, of which calm is the longest part without a fault.
+func (w *worker) judgeWait(c call, during Span, calm, bound time.Duration) {
+	w.judgedIf("wait", calm > bound || during.Length() <= bound)
+	if calm > bound {
+		w.violateAt("wait", during.To, "%s of %q waited for etcd for %v, %v of them without a fault, where %v are allowed",
+			c.op, c.name, during.Length(), calm, bound)
+	}
+}
