@@ -145,7 +145,7 @@ func restAndGiveUp(ctx context.Context, client *clientv3.Client, name string, wo
 		}
 
 		e := concurrency.NewElection(s, election)
-		if err := e.Campaign(ctx, name); err != nil {
+		if err := e.Campaign(s.Ctx(), name); err != nil {
 			return err
 		}
 		term, cancel := context.WithTimeout(e.Ctx(), 2*time.Minute)
@@ -180,10 +180,11 @@ func campaignForEver(ctx context.Context, client *clientv3.Client, name string, 
 	if err != nil {
 		return err
 	}
+	alive := s.Ctx()
 	go func() {
 		for concurrency.NewElection(s, election).Campaign(context.Background(), name) != nil {
 		}
-		work(s.Ctx())
+		work(alive)
 	}()
 	<-ctx.Done()
 	return nil
@@ -247,11 +248,12 @@ func (l loop) run(ctx context.Context, client *clientv3.Client, name string, wor
 			continue
 		}
 
+		done := s.Done() // before the campaign, which would otherwise get a new lease instead of failing
 		err = l.campaign(ctx, s, name)
 		if err == nil {
 			stopWork()
 			stopWork = l.startWork(ctx, client, name, work)
-			<-s.Done()
+			<-done
 		}
 		if !l.keepsWorking {
 			stopWork()

@@ -78,12 +78,13 @@ func (a *activity) enter(e concurrency.LineEvent, g group, p phase) {
 }
 
 // advance moves an acquisition to another phase, and leaves its clock running.
-func (a *activity) advance(id uint64, p phase) {
+func (a *activity) advance(e concurrency.LineEvent, p phase) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if acq, ok := a.acquisitions[id]; ok {
+	if acq, ok := a.acquisitions[e.ID]; ok {
 		acq.phase = p
-		a.acquisitions[id] = acq
+		acq.lease = e.Lease // a call that waits out an outage may get another
+		a.acquisitions[e.ID] = acq
 	}
 }
 

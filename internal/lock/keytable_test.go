@@ -65,7 +65,7 @@ func TestSession_CleanupLeavesTheLockOfAnEarlierCallAlone(t *testing.T) {
 	token, known := func() (int64, weak.Pointer[keyTable]) {
 		m := call()
 		require.NoError(t, m.Lock(ctx))
-		return m.Ticket().Rev, weak.Make(m.participant.table())
+		return m.Ticket().Rev, weak.Make(m.participant().table())
 	}()
 	etcdtest.Eventually(t, func() bool {
 		runtime.GC()

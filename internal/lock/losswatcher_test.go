@@ -112,7 +112,7 @@ func TestLossWatcher_EndWaitsForNoSession(t *testing.T) {
 	<-owned.Done()
 
 	ending := etcdtest.Go(func() error {
-		table := m.participant.table()
+		table := m.participant().table()
 		table.mu.Lock()
 		defer table.mu.Unlock()
 		m.hold.ref.end()
