@@ -114,3 +114,28 @@ func TestNewSession_DoesNotWaitOutRefusedRenewals(t *testing.T) {
 		require.ErrorContains(t, err, "permission denied")
 	})
 }
+
+func TestNewSession_WaitsLongerThanAShortTTL(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, _, f := interceptedRemote(b)
+		for n := range 1000 {
+			f.Before(fault.Grant, n+1, func() { time.Sleep(1200 * time.Millisecond) })
+		}
+		require.NoError(t, opens(c, concurrency.WithTTL(1)).Wait(t))
+	})
+}
+
+func TestNewSession_FailsIfEtcdIsTooSlowForItsLifetime(t *testing.T) {
+	t.Parallel()
+	for margin, trip := range map[time.Duration]time.Duration{0: 12 * time.Second, 9 * time.Second: 2 * time.Second} {
+		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+			t, c, network := remote(b)
+			network.SetRoundTrip(virtual.RoundTrip{Min: trip, Max: trip})
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+			defer cancel()
+			_, err := concurrency.NewSession(c, concurrency.WithTTL(10), concurrency.WithSafetyMargin(margin), concurrency.WithContext(ctx))
+			require.ErrorContains(t, err, "renewed its lease")
+		})
+	}
+}
