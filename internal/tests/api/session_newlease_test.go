@@ -121,6 +121,18 @@ func TestNewLease_NotIfTheProgramCanTell(t *testing.T) {
 	}
 }
 
+func TestNewLease_NotAfterACallHasReportedTheLoss(t *testing.T) {
+	t.Parallel()
+	eachStandby(t, func(t *testing.T, s *standby) {
+		back := s.cutOff()
+		require.Equal(t, rpctypes.ErrLeaseNotFound, concurrency.NewMutex(s.session, "other").Lock(t.Context()))
+		back()
+		s.delete(t, "name/holder")
+		require.Equal(t, concurrency.ErrSessionExpired, s.returns(t))
+		require.True(t, isClosed(s.session.Done()))
+	})
+}
+
 func TestNewLease_NotForAGivenLease(t *testing.T) {
 	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
