@@ -15,8 +15,11 @@ import (
 func openSession(ctx context.Context, client *clientv3.Client) (*concurrency.Session, error) {
 	parent, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, cancel)
-	defer stop() // from here on, the session outlives ctx
-	return concurrency.NewSession(client, concurrency.WithTTL(30), concurrency.WithContext(parent))
+	session, err := concurrency.NewSession(client, concurrency.WithTTL(30), concurrency.WithContext(parent))
+	if inTime := stop(); !inTime {
+		return nil, ctx.Err() // a session that has just been opened has ended with parent
+	}
+	return session, err
 }
 
 func TestOpenSession_LimitsOnlyTheWait(t *testing.T) {
@@ -35,7 +38,7 @@ func TestOpenSession_LimitsOnlyTheWait(t *testing.T) {
 		ctx, cancel = context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		_, err = openSession(ctx, client)
-		require.Equal(t, context.Canceled, err)
+		require.Equal(t, context.DeadlineExceeded, err)
 		require.Equal(t, time.Minute, time.Since(began))
 	})
 }
