@@ -50,12 +50,8 @@ func cutOff(r *workload.Run, ctx context.Context, rnd *rand.Rand) string {
 	}
 
 	n, ttl := pick(rnd, holders), r.Plan.ShortestTTL()
-	network, length := r.Host.(*world).networks[n.Name], between(rnd, ttl/2, 3*ttl/2)
-	n.DisturbAll(workload.Span{From: r.Now(), To: r.Now() + length + time.Millisecond})
-	network.Stall(length)
-	if rnd.IntN(2) == 0 {
-		network.Cut()
-	}
+	length := between(rnd, ttl/2, 3*ttl/2)
+	stallNode(r, n, length, rnd.IntN(2) == 0)
 	workload.Pause(ctx, length)
 	return n.Name
 }
@@ -64,10 +60,7 @@ func cutOff(r *workload.Run, ctx context.Context, rnd *rand.Rand) string {
 func evictUnseen(r *workload.Run, ctx context.Context, rnd *rand.Rand) string {
 	const length = 100 * time.Millisecond
 	for _, n := range r.Nodes {
-		n.DisturbAll(workload.Span{From: r.Now(), To: r.Now() + length + time.Millisecond})
-		network := r.Host.(*world).networks[n.Name]
-		network.Stall(length)
-		network.Cut()
+		stallNode(r, n, length, true)
 	}
 
 	r.EvictWaiter(rnd)

@@ -15,6 +15,10 @@ import (
 
 // This file checks the calls that wait out an outage: NewSession, Mutex.Lock and Election.Campaign.
 
+// Outlasted is what the report counts among the faults when a call has waited for longer than the loss of a session allows
+// other calls.
+const Outlasted = "a waiter outlasts its deadline"
+
 // checkOpening checks that NewSession has neither given up in an outage, nor waited for long after it. One attempt takes up
 // to c.due, and the one that a fault has hit may be followed by another.
 func (w *worker) checkOpening(c call, r history.Call, err error) {
@@ -52,9 +56,22 @@ func (w *worker) mayOutlast(c call) bool {
 }
 
 // checkOutlasting checks a call whose session has passed its deadline at the given time. It may wait for a read, and then
-// for a TTL.
-func (w *worker) checkOutlasting(c call, r history.Call, lost time.Duration) {
+// for a TTL, which it must not cut short while the holder's key exists.
+func (w *worker) checkOutlasting(c call, r history.Call, lost time.Duration, err error) {
 	ttl, during := w.session.ttl, Span{lost, r.Return}
+	if during.Length() > time.Second+w.Plan.allowance() {
+		w.note(Outlasted)
+	}
+
+	switch {
+	case !errors.Is(err, concurrency.ErrSessionExpired):
+	case !w.Plan.knowsKeys() || w.mayBeRefused():
+		w.Excused("early")
+	default:
+		early := during.Length()+instant < ttl && w.audit.blocked(r, lost)
+		w.expect("early", !early, "%s of %q failed %v after its deadline, and the holder's key exists", c.op, c.name, during.Length())
+	}
+
 	w.atTheEnd(func() {
 		trip, silent, _ := w.unaffected(during)
 		w.judgeWait(c, during, w.longestUndisturbed(during), time.Second+silent+trip+ttl+w.Plan.allowance())
@@ -68,4 +85,12 @@ func (w *worker) judgeWait(c call, during Span, calm, bound time.Duration) {
 		w.violateAt("wait", during.To, "%s of %q waited for etcd for %v, %v of them without a fault, where %v are allowed",
 			c.op, c.name, during.Length(), calm, bound)
 	}
+}
+
+// mayBeRefused reports whether requests of the node may fail for good. The package does not report that of each request.
+func (n *Node) mayBeRefused() bool { return n.Plan.Refusals || n.client.Username != "" }
+
+// note counts something among the faults of the report, to show that a run has covered it.
+func (n *Node) note(what string) {
+	n.Record(history.Fault{What: what, On: n.Name, From: n.Now(), To: n.Now()})
 }
