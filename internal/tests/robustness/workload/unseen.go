@@ -217,6 +217,9 @@ func (w *worker) acquireUnseen(ctx context.Context, u *unseen, c call, acquire f
 		w.note(HeldReplaced)
 	}
 	w.recordGrant(o, began)
+	if w.Plan.Patient && w.oneIn(4) { // for so long that only the TTL ends the wait of the others after an outage
+		w.habit = &habit{hold: 6 * w.Plan.LongestTTL(), limit: w.patience(), leisurely: true}
+	}
 	w.hold(ctx, o)
 	return true
 }
