@@ -277,6 +277,6 @@ func (c *candidacy) checkReturn(err error) {
 		c.expect("run", err != nil, "RunLeader returned nil although its work did not lead to the end")
 	}
 	if c.last != nil {
-		c.checkRevoked("RunLeader", c.leaseOf(c.last.session), c.promptSince(c.last.returned))
+		c.checkRevoked("RunLeader", c.leaseOf(c.last.session), c.promptSince(c.last.returned, farewellTrip))
 	}
 }
