@@ -2,10 +2,13 @@ package api_test
 
 import (
 	"context"
+	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
@@ -92,12 +95,34 @@ func TestNewSession_WaitsOnlyIfAGatewaySaysUnavailable(t *testing.T) {
 	const status = "unexpected HTTP status code received from server: "
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, _, f := interceptedRemote(b)
-		f.Refuse(fault.Grant, 1000, codes.Unimplemented, status+"404 (Not Found)")
-		require.ErrorContains(t, opens(c, concurrency.WithTTL(5)).Wait(t), "404 (Not Found)")
-
-		f.Clear()
 		f.Refuse(fault.Grant, 1000, codes.Unavailable, status+"503 (Service Unavailable)")
 		require.ErrorContains(t, whyNewSessionWaits(t, c, concurrency.WithTTL(5)), "503 (Service Unavailable)")
+
+		f.Clear()
+		f.Refuse(fault.Grant, 1000, codes.Unimplemented, status+"404 (Not Found)")
+		require.ErrorContains(t, opens(c, concurrency.WithTTL(5)).Wait(t), "404 (Not Found)")
+	})
+}
+
+func TestNewSession_WaitsIfAGatewayFailsOnceBeforeAnOutage(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, network, f := interceptedRemote(b)
+		f.Refuse(fault.Grant, 1, codes.Unknown, "unexpected HTTP status code received from server: 500 (Internal Server Error)")
+		network.Stall(time.Minute)
+		_, err := concurrency.NewSession(c, concurrency.WithTTL(10))
+		require.NoError(t, err)
+	})
+}
+
+func TestNewSession_DoesNotKeepAGivenLeaseAliveWithoutASession(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, network := remote(b)
+		given := granted(t, c, 10)
+		network.SetRoundTrip(virtual.RoundTrip{Min: 2 * time.Second, Max: 2 * time.Second})
+		err := opens(c, concurrency.WithLease(given), concurrency.WithSafetyMargin(9*time.Second)).Wait(t)
+		require.ErrorContains(t, err, "a renewal takes longer than the TTL minus the safety margin")
 	})
 }
 
@@ -126,16 +151,40 @@ func TestNewSession_WaitsLongerThanAShortTTL(t *testing.T) {
 	})
 }
 
-func TestNewSession_FailsIfEtcdIsTooSlowForItsLifetime(t *testing.T) {
+func TestNewSession_WaitsWhileEtcdIsTooSlowForItsLifetime(t *testing.T) {
 	t.Parallel()
 	for margin, trip := range map[time.Duration]time.Duration{0: 12 * time.Second, 9 * time.Second: 2 * time.Second} {
 		virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 			t, c, network := remote(b)
 			network.SetRoundTrip(virtual.RoundTrip{Min: trip, Max: trip})
-			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
-			defer cancel()
-			_, err := concurrency.NewSession(c, concurrency.WithTTL(10), concurrency.WithSafetyMargin(margin), concurrency.WithContext(ctx))
-			require.ErrorContains(t, err, "renewed its lease")
+			warnings, call := warningsOf(c), opens(c, concurrency.WithTTL(10), concurrency.WithSafetyMargin(margin))
+			b.Sleep(5 * time.Minute)
+			etcdtest.RequireBlocked(t, call)
+			require.Contains(t, fmt.Sprint(warnings()), "renewed its lease")
+
+			network.SetRoundTrip(virtual.RoundTrip{})
+			require.NoError(t, call.Wait(t))
 		})
 	}
+}
+
+// expiringDouble is a test double whose leases are gone at their first renewal.
+type expiringDouble struct{ clientv3.Lease }
+
+func (expiringDouble) Grant(_ context.Context, ttl int64) (*clientv3.LeaseGrantResponse, error) {
+	time.Sleep(time.Second) // longer than what remains of the session's lifetime, so that NewSession awaits a renewal
+	return &clientv3.LeaseGrantResponse{ID: 1, TTL: ttl}, nil
+}
+
+func (expiringDouble) KeepAliveOnce(context.Context, clientv3.LeaseID) (*clientv3.LeaseKeepAliveResponse, error) {
+	return nil, rpctypes.ErrLeaseNotFound
+}
+
+func TestNewSession_DoesNotWaitIfLeasesEndAtOnce(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := clientv3.NewCtxClient(t.Context())
+		c.Lease = expiringDouble{}
+		require.ErrorContains(t, opens(c, concurrency.WithTTL(10), concurrency.WithSafetyMargin(9*time.Second)).Wait(t), "renewed its lease")
+	})
 }

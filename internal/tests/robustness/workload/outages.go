@@ -3,6 +3,7 @@ package workload
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -22,17 +23,27 @@ const Outlasted = "a waiter outlasts its deadline"
 // checkOpening checks that NewSession has neither given up in an outage, nor waited for long after it. One attempt takes up
 // to c.due, and the one that a fault has hit may be followed by another.
 func (w *worker) checkOpening(c call, r history.Call, err error) {
-	w.expect("error", !isOutage(err), "NewSession has given up in an outage: %v", err)
+	notRenewed := c.adopts && strings.Contains(fmt.Sprint(err), "renewed its lease") // which it must not keep alive
+	w.expect("error", !isOutage(err) || notRenewed, "NewSession has given up in an outage: %v", err)
 
 	during := Span{r.Call, r.Return}
 	w.atTheEnd(func() {
+		recent := w.lookBack(during)
+		if c.tooSlow(w.LongestRoundTrip(recent)) {
+			w.Excused("wait")
+			return
+		}
+
 		bound := c.due + time.Second
-		if recent := w.lookBack(during); w.longestFaultless(recent) < recent.Length() {
+		if w.longestFaultless(recent) < recent.Length() {
 			bound += c.due
 		}
 		w.judgeWait(c, during, w.longestFaultless(during), bound)
 	})
 }
+
+// tooSlow reports whether NewSession may have to wait for shorter round trips, as it does for the end of an outage.
+func (c call) tooSlow(trip time.Duration) bool { return 2*trip > c.life }
 
 // unavailable lists the statuses with which a gateway says that it can't reach etcd for now.
 var unavailable = []int{http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout}
@@ -46,7 +57,7 @@ func isOutage(err error) bool {
 	if status := rawclient.HTTPStatus(err); status != 0 {
 		return slices.Contains(unavailable, status)
 	}
-	return !injected(err) && !strings.Contains(err.Error(), "a renewal takes longer than")
+	return !injected(err)
 }
 
 // mayOutlast reports whether a call whose session was lost has to wait for etcd before it fails.

@@ -77,7 +77,7 @@ func (w *worker) openUnseen(ctx context.Context) *unseen {
 		concurrency.WithTTL(int(ttl / time.Second)), concurrency.WithSafetyMargin(u.margin),
 		concurrency.WithTrace(w.newTrace()), concurrency.WithTrace(u.trace(w)),
 	}
-	if w.call(context.WithoutCancel(ctx), call{op: "NewSession", due: attemptTime(ttl)}, func(context.Context) (err error) {
+	if w.call(context.WithoutCancel(ctx), call{op: "NewSession", due: attemptTime(ttl), life: ttl - u.margin}, func(context.Context) (err error) {
 		u.Session, err = concurrency.NewSession(w.client, opts...)
 		return err
 	}) != nil {

@@ -90,6 +90,8 @@ type call struct {
 	through  *Node         // whose client it uses; nil: the worker's
 	limit    time.Duration // of its context; 0: none; negative: the context has ended before the call
 	due      time.Duration // the longest that this package may take; 0: any time
+	adopts   bool          // it opens a session with WithLease
+	life     time.Duration // of the session that it opens
 }
 
 // pendingCall is a call that has not returned.
