@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
@@ -130,6 +131,24 @@ func TestNewLease_NotAfterACallHasReportedTheLoss(t *testing.T) {
 		s.delete(t, "name/holder")
 		require.Equal(t, concurrency.ErrSessionExpired, s.returns(t))
 		require.True(t, isClosed(s.session.Done()))
+	})
+}
+
+// The other call has sent its join, and is refused. The deadline passes while it waits for its cleanup.
+func TestNewLease_AfterACallHasFailedForAnotherReason(t *testing.T) {
+	t.Parallel()
+	eachStandby(t, func(t *testing.T, s *standby) {
+		s.faults.Refuse(fault.Txn, 1, codes.Unavailable, "etcdserver: request timed out")
+		s.faults.Before(fault.Txn, 2, func() {
+			s.network.Stall(standbyOutage)
+			time.Sleep(standbyTTL - 300*time.Millisecond)
+		})
+		s.faults.Refuse(fault.Txn, 2, codes.PermissionDenied, "refused")
+		require.ErrorContains(t, concurrency.NewMutex(s.session, "other").Lock(t.Context()), "refused")
+
+		time.Sleep(standbyOutage)
+		s.delete(t, "name/holder")
+		require.NoError(t, s.returns(t))
 	})
 }
 
