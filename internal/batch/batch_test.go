@@ -142,7 +142,7 @@ func TestBatcher_FullBatchDoesNotWait(t *testing.T) {
 
 func TestBatcher_LoneCall(t *testing.T) {
 	runBusy(t, func(t *testing.T, f *fixture) {
-		for _, inFlight := range []int64{0, maxAloneIfSeen} {
+		for _, inFlight := range []int64{0, maxReported} {
 			f.calls.Store(inFlight)
 			name := fmt.Sprint("beside ", inFlight)
 			require.NoError(t, f.Do(context.WithValue(t.Context(), caller{}, name), f.put("a/")).Err)

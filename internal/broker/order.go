@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"slices"
 
 	"example.com/etcd/concurrency/internal/lock"
@@ -15,6 +16,9 @@ import (
 //     because the place is held only once.
 //   - A rule whose calls keep failing gets the next new place. That could go on for ever, so it happens
 //     only once to each call, and not to the advantage of the kind that has just had its turn.
+//
+// A call that may not share can't take over a place. If each new one went to the oldest call, none would reach the head of the
+// queue. So after a place was wasted, such a call may also be overtaken by one that has time to wait.
 
 // overloadFailures is how many calls for a name have to fail before it counts as overloaded.
 const overloadFailures = 8
@@ -22,9 +26,16 @@ const overloadFailures = 8
 // next returns the call that gets the next new place, or nil.
 func (s *scheduler) next() *call {
 	oldest := s.backlog.oldest()
-	if oldest == nil || oldest.overtaken {
+	if oldest == nil {
+		return nil
+	}
+	if oldest.caller != nil && s.wasted && s.failures >= overloadFailures {
+		return cmp.Or(s.backlog.oldestWithTime(oldest.Rule), oldest)
+	}
+	if oldest.overtaken {
 		return oldest
 	}
+
 	for _, r := range s.starving.rules {
 		if c := s.nextWith(r); c != nil && r.Kind != s.kind {
 			return c

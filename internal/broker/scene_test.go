@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/etcd/concurrency/internal/contexts"
 	"example.com/etcd/concurrency/internal/lock"
 )
 
@@ -44,8 +45,8 @@ func (r *recorder) closed() error      { return r.closedBy }
 
 type option func(*call)
 
-func tries(c *call)        { c.overdue, c.giveUpAt = true, time.Now() }
-func withMetadata(c *call) { c.hasMetadata = true }
+func tries(c *call)         { c.overdue, c.giveUpAt = true, time.Now() }
+func sharesNothing(c *call) { c.caller = contexts.NewCaller(c.ctx, new(contexts.Keys)) }
 
 func within(d time.Duration) option { return func(c *call) { c.giveUpAt = time.Now().Add(d) } }
 

@@ -2,8 +2,8 @@ package broker
 
 import (
 	"context"
-	"io"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -121,10 +121,10 @@ func TestHandOver(t *testing.T) {
 		opts         []option
 		want         bool
 	}{
-		"writer":       {writer, writer, nil, true},
-		"permit":       {lock.Permits(1), lock.Permits(1), nil, true},
-		"another kind": {writer, reader, nil, false},
-		"metadata":     {writer, writer, []option{withMetadata}, false},
+		"writer":        {writer, writer, nil, true},
+		"permit":        {lock.Permits(1), lock.Permits(1), nil, true},
+		"another kind":  {writer, reader, nil, false},
+		"may not share": {writer, writer, []option{sharesNothing}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			play(t, func(s *scene) {
@@ -143,16 +143,37 @@ func TestHandOver(t *testing.T) {
 	}
 }
 
-func TestErrorOfOtherCredentialsFailsNoCall(t *testing.T) {
+func TestCallsThatMayNotShareKeepToTheirOwnPlaces(t *testing.T) {
+	for _, opts := range [][2][]option{{{sharesNothing}, nil}, {nil, {sharesNothing}}} {
+		play(t, func(s *scene) {
+			first, second := s.queue(writer, opts[0]...), s.ask(writer, opts[1]...)
+			s.giveUp(first)
+			require.Equal(s, []*place{first.place}, s.interrupted)
+			require.Nil(s, second.place)
+		})
+		play(t, func(s *scene) {
+			first, second := s.queue(reader, opts[0]...), s.queue(reader, opts[1]...)
+			s.reachHead(second.place)
+			s.requireHolders(second)
+			s.requirePlaces(first)
+		})
+	}
+}
+
+func TestCallWithTimeGetsThePlaceAfterOneWasWasted(t *testing.T) {
 	play(t, func(s *scene) {
-		first, second := s.queue(writer, withMetadata), s.ask(writer)
+		first := s.queue(writer, sharesNothing)
+		s.overload()
+		late := s.ask(writer, sharesNothing, within(time.Second))
+		time.Sleep(900 * time.Millisecond)
+		fresh := s.ask(writer, sharesNothing, within(time.Second))
+
 		s.giveUp(first)
-		s.respond(second.place, false, io.EOF)
-		require.NoError(s, second.err)
-		require.Len(s, s.abandoned, 1, "the place joins again")
-		s.respond(second.place, false, io.EOF)
-		require.Equal(s, io.EOF, second.err)
-		require.True(s, s.idle())
+		s.respond(first.place, false, context.Canceled)
+		s.requirePlaces(fresh)
+		s.reachHead(fresh.place)
+		s.release(fresh)
+		s.requirePlaces(late)
 	})
 }
 

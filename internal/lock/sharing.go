@@ -11,17 +11,17 @@ import (
 	"example.com/etcd/concurrency/internal/weakmap"
 )
 
-// sharing says with whom a join or a deletion may share a request. Whoever sends one passes it as the
-// argument via. That is the sharing of the participant, unless there is a reason for another.
+// sharing says with whom a join or a deletion may share a request, if its call may share at all. Whoever sends one
+// passes it as the argument via. That is the sharing of the participant, unless there is a reason for another.
 type sharing int
 
 const (
 	sharesNothing sharing = iota
-	// sharesInGroup is for Locks and cleanups. They promise no context values, so they always share within their group.
+	// sharesInGroup is for Locks and cleanups, which share within their [SessionGroup].
 	sharesInGroup
-	// sharesUnseen is for a Mutex. Programs written for upstream expect each request to have the context values of
-	// its call, so it shares with the other Mutexes of its client only if no code of the program sees the requests.
-	sharesUnseen
+	// sharesInClient is for a Mutex, which shares with the other Mutexes of its client. Programs written for upstream expect
+	// requests of their own, so it doesn't while they would pile up for lack of a connection.
+	sharesInClient
 )
 
 // call returns a call that applies the operations if the guards are true.
@@ -38,7 +38,7 @@ func (s *Session) send(ctx context.Context, via sharing, call batch.Call) batch.
 	switch {
 	case via == sharesInGroup:
 		return s.group.batcher.Do(ctx, call)
-	case via == sharesUnseen && s.MustLease().Conn().Unseen():
+	case via == sharesInClient && s.MustLease().Conn().SendsAtOnce():
 		return s.mutexes.Do(ctx, call)
 	}
 	return batch.Alone(ctx, call)

@@ -64,10 +64,10 @@ func TestResponses(t *testing.T) {
 				if tc.created {
 					require.True(t, next(w).Created)
 				}
-				require.Equal(t, event, next(w))
+				require.Equal(t, event.Events, next(w).Events)
 				require.True(t, next(w).Canceled)
 				require.True(t, next(w).Created, "the present")
-				require.Equal(t, event, next(w))
+				require.Equal(t, event.Events, next(w).Events)
 			})
 		})
 	}

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/test/bufconn"
 
+	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/failover"
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
@@ -60,8 +61,11 @@ func dialWithFailover(t *testing.T, p *process, inner grpc.DialOption) *clientv3
 	clear(failover.DialOptions())
 	config := etcdtest.ClientConfig("member:2379")
 	config.DialTimeout = 0
-	config.DialOptions = append(failover.DialOptions(), inner,
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return listener.DialContext(ctx) }))
+	own := []grpc.DialOption{
+		inner, grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return listener.DialContext(ctx) }),
+	}
+	config.DialOptions = append(failover.DialOptions(), concurrency.Passive(own...)...)
+	clear(own)
 	client, err := clientv3.New(config)
 	require.NoError(t, err)
 	t.Cleanup(func() { client.Close() })

@@ -37,7 +37,7 @@ var table = []struct {
 	{"WithSTMTrace", playAttemptHook},
 
 	{"promlocks.Trace otellocks.Trace", playAdapters},
-	{"failover.DialOptions", playSharedLogin},
+	{"failover.DialOptions Passive", playSharedLogin},
 }
 
 func TestCalls(t *testing.T) {

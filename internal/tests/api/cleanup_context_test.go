@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
@@ -38,7 +39,9 @@ func TestCleanup_TakesTheMetadataBeforeItsCallReturns(t *testing.T) {
 		c, network := b.Client("client", grpc.WithChainUnaryInterceptor(func(
 			ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 		) error {
-			if md, _ := metadata.FromOutgoingContext(ctx); md["user"] != nil {
+			txn, _ := req.(*pb.TxnRequest)
+			deletes := len(txn.GetSuccess()) > 0 && txn.Success[0].GetRequestDeleteRange() != nil
+			if md, _ := metadata.FromOutgoingContext(ctx); deletes && md["user"] != nil {
 				withMetadata.Add(1)
 			}
 			return invoke(ctx, method, req, reply, cc, opts...)

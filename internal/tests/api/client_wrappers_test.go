@@ -93,7 +93,7 @@ func tracedClient(t *testing.T) (*clientv3.Client, *tracetest.SpanRecorder) {
 	spans := tracetest.NewSpanRecorder()
 	handler := otelgrpc.NewClientHandler(otelgrpc.WithTracerProvider(trace.NewTracerProvider(trace.WithSpanProcessor(spans))))
 	cfg := connectionConfig(t)
-	cfg.DialOptions = append(cfg.DialOptions, grpc.WithStatsHandler(handler))
+	cfg.DialOptions = append(cfg.DialOptions, concurrency.Passive(grpc.WithStatsHandler(handler))...)
 	c, err := clientv3.New(cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() { c.Close() })

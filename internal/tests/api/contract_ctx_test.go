@@ -459,6 +459,9 @@ func TestHandle_ReportsLoss(t *testing.T) {
 				require.NoError(t, h.take(t.Context()))
 				guard := h.owns()
 				lose(t, l, h)
+				if l.kind.wrapped {
+					etcdtest.Settle() // the later ticket may be another tenant's, so only a read shows the loss
+				}
 				require.Empty(t, h.Key())
 				requireNoRev(t, h)
 				require.NotEqual(t, guard, h.owns())

@@ -116,7 +116,7 @@ func TestHold_LockAfterRestore(t *testing.T) {
 	require.NoError(t, old.Lock(ctx))
 	store.KV = backup.KV
 	require.NoError(t, m.Lock(ctx))
-	require.Empty(t, old.Key())
+	etcdtest.Eventually(t, func() bool { return old.Key() == "" }, "the old holder learns of its loss")
 	require.NoError(t, old.Unlock(ctx))
 	require.EqualValues(t, 2, m.Rev())
 }

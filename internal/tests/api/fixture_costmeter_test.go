@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
+	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -44,12 +45,12 @@ func meteredClient(b *virtual.Bubble, name, password string, before ...grpc.Unar
 	m := &costMeter{network: network, logs: logs}
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{"virtual"}, Username: "root", Password: password, Logger: zap.New(core),
-		DialOptions: []grpc.DialOption{
+		DialOptions: concurrency.Passive(
 			grpc.WithChainUnaryInterceptor(append(before, m.invoke)...), grpc.WithChainStreamInterceptor(m.newStream),
 			grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
 				return nil, errors.New("the virtual network has no connections")
 			}),
-		},
+		),
 	})
 	require.NoError(b.T(), err)
 	b.T().Cleanup(func() { c.Close() })

@@ -29,10 +29,16 @@ type process struct {
 }
 
 func (s *service) process(name string, opts ...concurrency.SessionOption) *process {
-	p := &process{}
-	p.client, p.network = s.Client(name, grpc.WithChainUnaryInterceptor(p.intercept))
-	p.network.SetRoundTrip(virtual.RoundTrip{Min: 2 * time.Millisecond, Max: 2 * time.Millisecond})
+	p := s.dial(name, concurrency.Passive)
 	p.Locks = openLocks(s.T(), p.client, opts...)
+	return p
+}
+
+// dial returns a process without a Locks. It passes its dial options through mark.
+func (s *service) dial(name string, mark func(...grpc.DialOption) []grpc.DialOption) *process {
+	p := &process{}
+	p.client, p.network = s.SeenClient(context.Background(), name, mark(grpc.WithChainUnaryInterceptor(p.intercept))...)
+	p.network.SetRoundTrip(virtual.RoundTrip{Min: 2 * time.Millisecond, Max: 2 * time.Millisecond})
 	return p
 }
 

@@ -19,7 +19,6 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
-	"example.com/etcd/concurrency/internal/rawclient"
 )
 
 // In these tests, one request joins or releases for eight calls and meets trouble, while a rival holds or wants some of
@@ -45,7 +44,7 @@ type wave struct {
 func runWave(t *testing.T, test func(*testing.T, *wave)) {
 	runService(t, func(t *testing.T, s *service) {
 		w := &wave{service: s, t: t, rival: session(t, s.outside), calls: map[rune]*etcdtest.Call{}}
-		w.client, w.network = s.Client("wave", rawclient.Own(grpc.WithChainUnaryInterceptor(w.intercept))...)
+		w.client, w.network = s.Client("wave", grpc.WithChainUnaryInterceptor(w.intercept))
 		test(t, w)
 	})
 }

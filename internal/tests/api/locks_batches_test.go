@@ -21,34 +21,12 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
 )
 
-// spyKV notes whether calls have shared a transaction.
-type spyKV struct {
-	clientv3.KV
-	shared atomic.Bool
-}
-
-func (kv *spyKV) Txn(ctx context.Context) clientv3.Txn { return spyTxn{kv.KV.Txn(ctx), kv} }
-
-type spyTxn struct {
-	clientv3.Txn
-	kv *spyKV
-}
-
-func (t spyTxn) If(cmps ...clientv3.Cmp) clientv3.Txn { return spyTxn{t.Txn.If(cmps...), t.kv} }
-
-func (t spyTxn) Then(ops ...clientv3.Op) clientv3.Txn {
-	if len(ops) > 3 {
-		t.kv.shared.Store(true)
-	}
-	return t.Txn.Then(ops...)
-}
-
 // lockMany locks many names at once, again and again until calls have shared a request. Each name is
 // checked under its lock. Names that begin with "denied" have to fail for lack of permission.
 func lockMany(t *testing.T, c *clientv3.Client, prefixes ...string) {
 	t.Helper()
-	kv := &spyKV{KV: c.KV}
-	c.KV = kv
+	var tokens sync.Map
+	var shared atomic.Bool
 	locks := openLocks(t, c)
 	etcdtest.Eventually(t, func() bool {
 		var calls sync.WaitGroup
@@ -56,6 +34,9 @@ func lockMany(t *testing.T, c *clientv3.Client, prefixes ...string) {
 			calls.Go(func() {
 				name := concurrency.Name(prefixes[i%len(prefixes)], strconv.Itoa(i))
 				err := locks.Do(t.Context(), name, func(ctx context.Context, held *concurrency.Held) error {
+					if _, seen := tokens.LoadOrStore(held.Token(), name); seen { // one request has put both keys
+						shared.Store(true)
+					}
 					resp, err := c.Txn(ctx).If(held.IsOwner()).Commit()
 					assert.True(t, err == nil && resp.Succeeded, err)
 					return nil
@@ -68,7 +49,7 @@ func lockMany(t *testing.T, c *clientv3.Client, prefixes ...string) {
 			})
 		}
 		calls.Wait()
-		return kv.shared.Load()
+		return shared.Load()
 	}, "calls share a request")
 	etcdtest.WaitKeys(t, c, prefixes[0]+"/", 0)
 }

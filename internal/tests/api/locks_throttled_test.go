@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"context"
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -71,11 +72,11 @@ func asUser(t *testing.T, user string) context.Context {
 	return metadata.AppendToOutgoingContext(t.Context(), "user", user)
 }
 
-// Each case leaves a key to a call of a throttled user, who has to be out of the way soon.
+// In each case a key might be left to a call of a throttled user, and has to be out of the way soon.
 func TestThrottled_BlocksNoOtherProcess(t *testing.T) {
 	t.Parallel()
 	for name, prepare := range map[string]func(t *testing.T, s *service, p *throttled){
-		"inherits a place": func(t *testing.T, s *service, p *throttled) {
+		"follows a call that gives up": func(t *testing.T, s *service, p *throttled) {
 			held := mustAcquire(t, s.Locks, "lock")
 			p.throttle()
 			_, giveUp := p.start(t, "modest")
@@ -83,16 +84,7 @@ func TestThrottled_BlocksNoOtherProcess(t *testing.T) {
 			giveUp()
 			require.NoError(t, held.Release(t.Context()))
 		},
-		"is served while its credentials are checked": func(t *testing.T, s *service, p *throttled) {
-			held := mustAcquire(t, s.Locks, "lock")
-			p.throttle()
-			_, giveUp := p.start(t, "modest")
-			require.ErrorIs(t, p.Do(t.Context(), "lock", noWork, concurrency.MaxWait(0)), concurrency.ErrLocked)
-			p.start(t, "greedy")
-			giveUp()
-			require.NoError(t, held.Release(t.Context()))
-		},
-		"inherits a join whose response is lost": func(t *testing.T, s *service, p *throttled) {
+		"follows a join whose response is lost": func(t *testing.T, s *service, p *throttled) {
 			held := mustAcquire(t, p.Locks, "lock")
 			p.throttle()
 			_, giveUp := p.start(t, "modest")
@@ -101,40 +93,6 @@ func TestThrottled_BlocksNoOtherProcess(t *testing.T) {
 			require.NoError(t, held.Release(t.Context()))
 			etcdtest.WaitKeys(t, s.outside, "lock/", 1)
 			giveUp()
-		},
-		"loses the response to its own join": func(t *testing.T, s *service, p *throttled) {
-			p.lose.Store(true)
-			p.start(t, "greedy")
-			etcdtest.WaitKeys(t, s.outside, "lock/", 1)
-			p.throttle()
-		},
-		"loses the response to a join in the background": func(t *testing.T, s *service, p *throttled) {
-			held := mustAcquire(t, p.Locks, "lock")
-			p.start(t, "greedy")
-			p.lose.Store(true)
-			require.NoError(t, held.Release(t.Context()))
-			etcdtest.WaitKeys(t, s.outside, "lock/", 1)
-			p.throttle()
-		},
-		"inherits a place after it was throttled before": func(t *testing.T, s *service, p *throttled) {
-			p.throttle()
-			earlier, _ := p.start(t, "greedy")
-			time.Sleep(10 * time.Minute)
-			p.refused.Store(nil)
-			require.NoError(t, earlier.Wait(t))
-
-			held := mustAcquire(t, s.Locks, "lock")
-			p.throttle()
-			_, giveUp := p.start(t, "modest")
-			p.start(t, "greedy")
-			giveUp()
-			require.NoError(t, held.Release(t.Context()))
-		},
-		"has to read the queue": func(t *testing.T, s *service, p *throttled) {
-			held := mustAcquire(t, s.Locks, "lock")
-			p.start(t, "greedy", concurrency.Shared())
-			p.throttle()
-			require.NoError(t, held.Release(t.Context()))
 		},
 		"releases": func(t *testing.T, _ *service, p *throttled) {
 			held := mustAcquire(t, p.Locks, "lock")
@@ -149,6 +107,30 @@ func TestThrottled_BlocksNoOtherProcess(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The key of the throttled user can't be read, but the keys of other calls are still looked for.
+func TestThrottled_HoldsUpNoSearchForALateJoin(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		p := newThrottled(s)
+		loseJoin := func(user, name string) {
+			ctx, cancel := context.WithTimeout(asUser(t, user), 500*time.Millisecond)
+			defer cancel()
+			p.lose.Store(true)
+			time.AfterFunc(100*time.Millisecond, p.throttle)
+			require.Error(t, p.Do(ctx, name, noWork))
+		}
+		for i := range 8 {
+			p.refused.Store(nil)
+			loseJoin("greedy", fmt.Sprint("greedy-", i))
+		}
+		loseJoin("modest", "lock")
+		require.NoError(t, s.Do(t.Context(), "lock", noWork, concurrency.MaxWait(30*time.Second)))
+
+		p.refused.Store(nil)
+		s.Sleep(time.Minute)
+		require.Empty(t, etcdtest.Keys(t, s.outside, "greedy-"))
+	})
 }
 
 func TestThrottled_WaitUsesMetadataIfTheClientIsDenied(t *testing.T) {

@@ -17,7 +17,6 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
-	"example.com/etcd/concurrency/internal/rawclient"
 )
 
 // A hindrance is called before a request that puts the keys. If it returns an error, etcd does not get the request.
@@ -82,7 +81,7 @@ func TestRepeatedJoin_CallThatFailsLeavesNoKey(t *testing.T) {
 			t.Run(fmt.Sprintf("%s/short=%t", name, short), func(t *testing.T) {
 				runService(t, func(t *testing.T, s *service) {
 					p := &joinRepeater{service: s, hinder: hinder}
-					c, network := s.Client("unseen", rawclient.Own(grpc.WithChainUnaryInterceptor(p.intercept))...)
+					c, network := s.Client("unseen", grpc.WithChainUnaryInterceptor(p.intercept))
 					network.SetRoundTrip(virtual.RoundTrip{Min: 2 * time.Millisecond, Max: 2 * time.Millisecond})
 					own := session(t, c)
 					if short {

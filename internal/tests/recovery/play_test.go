@@ -43,7 +43,7 @@ func play(t *testing.T, r row, lib library.Library, start func(*process) call) (
 		s.Bubble = b
 		s.outside, _ = b.Client("outside")
 		for i := range *processes {
-			client, network := b.Client(fmt.Sprint("process", i))
+			client, network := b.SeenClient(context.Background(), fmt.Sprint("process", i), r.workload.dialOptions()...)
 			network.SetRoundTrip(virtual.RoundTrip{Min: roundTrip, Max: roundTrip})
 			s.calls = append(s.calls, start(newProcess(b.T(), lib, client)))
 		}

@@ -3,9 +3,11 @@ package recovery_test
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
 	"example.com/etcd/concurrency"
@@ -21,6 +23,14 @@ type workload struct {
 	limit    float64 // the calls a second that upstream can take
 	here     func(*process) call
 	upstream func(*process) call // the same work with upstream; may be nil
+}
+
+// dialOptions returns an option that is not passive if the name begins with Seen. The calls then share nothing.
+func (w workload) dialOptions() []grpc.DialOption {
+	if strings.HasPrefix(w.name, "Seen") {
+		return []grpc.DialOption{grpc.WithUserAgent("shop")}
+	}
+	return nil
 }
 
 // Upstream sends two requests for a free lock, five for a busy one, and two for a session.
@@ -41,6 +51,9 @@ var workloads = []workload{
 	{"Sessions", sessionLimit, sessions, sessions},
 	{"BoundSessions", sessionLimit, boundSessions, boundSessions},
 	{"Unshared", freeLimit, unshared, unshared},
+	{"SeenLocks", freeLimit, freeLocks, freeMutexes},
+	{"SeenBusyLocks", busyLimit, busyLocks(nil), busyMutex},
+	{"SeenStandbys", capacity / 2, beside(standby), nil}, // each wait has audits of its own
 	{"Traced", freeLimit, traced, freeMutexes},
 	{"ExtraSessions", freeLimit, extraSessions, freeMutexes},
 	{"Standbys", capacity, beside(standby), nil},

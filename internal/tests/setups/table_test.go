@@ -16,8 +16,8 @@ var constructors = []setup{
 	{name: "NewFromURLs", build: []step{fromURLs}},
 	{name: "NewClientConfig", server: withAuth, build: []step{fromSpec}},
 	{name: "v3client.New", build: []step{inProcess}},
-	{name: "NewCtxClient", build: []step{ctxClient, borrowAPIs}},
-	{name: "NewCtxClient, distant", server: distant, build: []step{ctxClient, borrowAPIs}},
+	{name: "NewCtxClient", build: []step{ctxClient, borrowAPIs}, accepted: []accepted{eventsAreVerified}},
+	{name: "NewCtxClient, distant", server: distant, build: []step{ctxClient, borrowAPIs}, accepted: []accepted{eventsAreVerified}},
 	{name: "NewCtxClient, password", server: withAuth, build: []step{login, ctxClient, borrowAPIs}},
 	{
 		name:  "NewCtxClient, context canceled",
@@ -38,7 +38,11 @@ var constructors = []setup{
 		build: []step{ctxClient, borrowConnection}, change: closeLendersConnection, breaks: true,
 		accepted: []accepted{leaseCannotBeChecked},
 	},
-	{name: "struct literal", build: []step{structLiteral}, passCtx: true, breaks: true}, // a Locker has no context
+	{
+		name:  "struct literal",
+		build: []step{structLiteral}, passCtx: true, breaks: true, // a Locker has no context
+		accepted: []accepted{eventsAreVerified},
+	},
 	{name: "shallow copy in a namespace", server: withAuth, build: []step{login, shallowCopy, inNamespace}},
 }
 
@@ -100,7 +104,6 @@ var contexts = []setup{
 	{
 		name:   "calls with a token",
 		server: withAuth, build: []step{tokenAsMetadata}, passCtx: true, breaks: true, // a Locker lacks it
-		accepted: []accepted{watchesLackTheToken},
 	},
 	{
 		name:  "calls with Client.Ctx",

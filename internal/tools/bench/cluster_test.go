@@ -13,6 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
+	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
@@ -81,7 +82,7 @@ func (c cluster) route(b *testing.B, target string) string {
 
 func (c cluster) client(b *testing.B, opts ...grpc.DialOption) *clientv3.Client {
 	config := etcdtest.ClientConfig()
-	config.DialOptions = append(config.DialOptions, opts...)
+	config.DialOptions = concurrency.Passive(opts...)
 	config.Username, config.Password = c.user, c.password
 	for _, endpoint := range c.admin.Endpoints() {
 		config.Endpoints = append(config.Endpoints, c.route(b, endpoint))

@@ -8,6 +8,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+
+	"example.com/etcd/concurrency"
 )
 
 // A link is a client's connection to etcd. It counts and disconnects on the client's side, because
@@ -22,11 +24,11 @@ type link struct {
 }
 
 func (l *link) dialOptions() []grpc.DialOption {
-	return []grpc.DialOption{
+	return concurrency.Passive(
 		grpc.WithContextDialer(l.dial),
 		grpc.WithChainUnaryInterceptor(l.request),
 		grpc.WithChainStreamInterceptor(l.stream),
-	}
+	)
 }
 
 func (l *link) dial(ctx context.Context, address string) (net.Conn, error) {

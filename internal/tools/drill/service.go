@@ -13,7 +13,6 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/failover"
-	"example.com/etcd/concurrency/internal/rawclient"
 	"example.com/etcd/concurrency/internal/retry"
 )
 
@@ -44,7 +43,7 @@ type replica struct {
 func (s *service) start(ctx context.Context, c *cluster) error {
 	for range replicas {
 		// A real service has no meter, so it must not keep the library from sharing requests.
-		opts := rawclient.Own(grpc.WithStatsHandler(&meter{record: &s.record}))
+		opts := concurrency.Passive(grpc.WithStatsHandler(&meter{record: &s.record}))
 		if s.subject.failover {
 			opts = append(opts, failover.DialOptions()...)
 		}

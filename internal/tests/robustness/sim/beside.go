@@ -13,7 +13,6 @@ import (
 
 	"example.com/etcd/concurrency/internal/contexts"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
-	"example.com/etcd/concurrency/internal/rawclient"
 )
 
 // ConnectBeside implements [workload.Host]. The calls of the client pass the network of the node instead of its own.
@@ -23,7 +22,7 @@ func (w *world) ConnectBeside(ctx context.Context, node string, opts ...grpc.Dia
 	opts = slices.Concat(opts, w.DialOptions(), []grpc.DialOption{
 		grpc.WithChainUnaryInterceptor(d.invoke), grpc.WithChainStreamInterceptor(d.newStream),
 	})
-	client, _ := w.ClientWithContext(ctx, fmt.Sprint("process-", w.processes.Add(1)), rawclient.Own(opts...)...)
+	client, _ := w.ClientWithContext(ctx, fmt.Sprint("process-", w.processes.Add(1)), opts...)
 	conn := client.ActiveConnection()
 	go func() {
 		defer shutDown()

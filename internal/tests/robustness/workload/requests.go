@@ -18,6 +18,7 @@ type Requests struct {
 	Batched    int // joins and releases in them
 	MutexJoins int // of those, the joins of a Mutex or a LocalMutex
 	ShortJoins int // alone or in a batch
+	Unshared   int // joins and releases of clients whose calls may not share
 
 	// These batches have met trouble.
 	Refused   int // a guard was false, as after an eviction
@@ -30,6 +31,7 @@ func (r *Requests) add(o Requests) {
 	r.Batched += o.Batched
 	r.MutexJoins += o.MutexJoins
 	r.ShortJoins += o.ShortJoins
+	r.Unshared += o.Unshared
 	r.Refused += o.Refused
 	r.LostLease += o.LostLease
 	r.Failed += o.Failed
@@ -48,7 +50,10 @@ func (r *Requests) countTrouble(txn *pb.TxnRequest, err error) {
 	}
 }
 
-func (r *Requests) count(txn *pb.TxnRequest) {
+func (r *Requests) count(txn *pb.TxnRequest, s Setup) {
+	if s.seen() && slices.ContainsFunc(written(txn), func(key string) bool { return strings.HasPrefix(key, queues) }) {
+		r.Unshared++
+	}
 	if n := batched(txn); n > 0 {
 		r.Batches++
 		r.Batched += n

@@ -18,7 +18,11 @@ type Setup struct {
 	WrappedKV      bool
 	WrappedWatcher bool
 	WrappedLease   bool
+	Intercepted    bool // the dial options are not passive; only for hosts with one server
 }
+
+// seen reports whether the programs could tell their calls apart, so that these may share nothing.
+func (s Setup) seen() bool { return s.WrappedKV || s.WrappedWatcher || s.Intercepted }
 
 // The wrappers of a program, which change nothing.
 type (

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/connectivity"
 )
 
-// Unseen reads the private field cfg of etcd's client. If etcd renames it, the calls of a Mutex are not batched.
+// Unseen reads the private field cfg of etcd's client. If etcd renames it, no calls share anything.
 func TestClient_Unseen(t *testing.T) {
 	address := serve(t, nil)
 	plain, err := v3.New(v3.Config{Endpoints: []string{address}, Logger: zap.NewNop()})
