@@ -51,6 +51,9 @@ func (k *sharedKey) setApart(rev int64, caller *contexts.Caller) {
 
 	// Only one state may decide about a ticket, or this one could delete it while it is held.
 	apart := &sharedKey{ownKey: ownKey{endedUpTo: k.endedUpTo, doubtfulUpTo: k.doubtfulUpTo}}
+	if k.released != nil && k.released.Rev == rev {
+		apart.released = k.released
+	}
 	if k.leftover == rev {
 		apart.leftover, apart.finder = rev, k.finder
 	}
@@ -122,7 +125,9 @@ func (k *ownKey) joinedBesideOthers(r joinResponse, unseen bool) verdict {
 	}
 
 	v := k.joined(r.rev, r.put, r.version)
-	if v == joinAgain { // each further response might be outdated too, and the ticket may still exist
+	if v == joinAgain && k.ticket == 0 {
+		// Each further response might be outdated too, and the ticket may still exist. If one is in use, the key has a suffix,
+		// and a later call of the same handle holds it.
 		v = k.reject(r.rev)
 	}
 

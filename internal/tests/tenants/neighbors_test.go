@@ -191,8 +191,8 @@ func TestNeighbors_ThrottledOneStopsNoAudits(t *testing.T) {
 		s := troubled(b, "shared", throttle("red", &active))
 		s.Client().Username = "shop"
 		var held context.Context
-		for _, tenant := range []string{"red", "blue"} {
-			m := concurrency.NewMutex(s, tenant)
+		for i, tenant := range append(slices.Repeat([]string{"red"}, 20), "blue") {
+			m := concurrency.NewMutex(s, fmt.Sprint(name, i))
 			require.NoError(t, m.Lock(as(tenant)))
 			held = m.Ctx()
 			time.Sleep(time.Second)
@@ -203,7 +203,7 @@ func TestNeighbors_ThrottledOneStopsNoAudits(t *testing.T) {
 		outside, _ := b.Client("outside")
 		_, err := outside.Delete(t.Context(), "blue/", clientv3.WithPrefix())
 		require.NoError(t, err)
-		time.Sleep(2 * time.Minute)
+		time.Sleep(time.Minute)
 		require.ErrorIs(t, context.Cause(held), concurrency.ErrSessionExpired)
 	})
 }
@@ -228,5 +228,29 @@ func TestNeighbors_RefusalStaysWithItsTenant(t *testing.T) {
 		}
 		assert.NoError(t, try("blue"))
 		all.Wait()
+	})
+}
+
+// Red's release is slow, and blue takes the key meanwhile. Red's next call finds the old ticket, and helps to delete it.
+func TestNeighbors_HelpWithAReleaseIsNoLoss(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		var releasing atomic.Bool
+		s := troubled(b, "shared", func(_ context.Context, tenant string, isJoin bool, send func() error) error {
+			if tenant == "red" && !isJoin && releasing.Swap(false) {
+				time.Sleep(300 * time.Millisecond)
+			}
+			return send()
+		})
+		first := etcdtest.Go(func() error {
+			return concurrency.NewMutex(s, name).Do(as("red"), func(context.Context) error {
+				releasing.Store(true)
+				return nil
+			})
+		})
+		time.Sleep(50 * time.Millisecond)
+		require.NoError(t, concurrency.NewMutex(s, name).Lock(as("blue")))
+		require.NoError(t, concurrency.NewMutex(s, name).Lock(as("red")))
+		require.NoError(t, first.Wait(t))
 	})
 }
