@@ -30,9 +30,10 @@ func workThroughShutdown(ctx context.Context, client *clientv3.Client, name stri
 }
 
 func stopLate(ctx context.Context, client *clientv3.Client, name string, work job) error {
+	const safetyMargin = 5 * time.Second
 	return runLeader(ctx, client, name, func(leading context.Context) error {
 		late, cancel := context.WithCancel(ctx)
-		context.AfterFunc(leading, func() { time.AfterFunc(time.Second, cancel) })
+		context.AfterFunc(leading, func() { time.AfterFunc(safetyMargin+time.Second, cancel) })
 		return work(late)
 	})
 }

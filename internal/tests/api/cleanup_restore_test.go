@@ -7,7 +7,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
 
-	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
@@ -17,32 +16,32 @@ import (
 // revision of that ticket, and then the release arrives.
 func TestCleanup_OvertakenReleaseFreesNoLockAfterARestore(t *testing.T) {
 	t.Parallel()
-	for name, overtake := range map[string]func(*testing.T, *lockTest, *concurrency.RWMutex){
-		"the other handle deletes the ticket": func(t *testing.T, _ *lockTest, quick *concurrency.RWMutex) {
-			require.NoError(t, quick.Lock(t.Context()))
-			require.NoError(t, quick.Unlock(t.Context()))
+	for name, overtake := range map[string]func(*testing.T, *lockTest, holder){
+		"the other handle deletes the ticket": func(t *testing.T, _ *lockTest, quick holder) {
+			require.NoError(t, quick.take(t.Context()))
+			require.NoError(t, quick.giveBack(t.Context()))
 		},
-		"the other handle fails to, and gives up": func(t *testing.T, l *lockTest, quick *concurrency.RWMutex) {
+		"the other handle fails to, and gives up": func(t *testing.T, l *lockTest, quick holder) {
 			l.faults.After(fault.Txn, 1, func(error) { l.deny(fault.Txn) })
-			require.Error(t, quick.Lock(t.Context()))
+			require.Error(t, quick.take(t.Context()))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 				t, l := b.T(), lockTestIn(b, "lock")
 				restore := backUp(b)
-				slow, quick := l.rw(), l.rw()
-				require.NoError(t, slow.Lock(t.Context()))
+				slow, quick := leadershipOf(l.session, l.name), leadershipOf(l.session, l.name)
+				require.NoError(t, slow.take(t.Context()))
 				deletion := l.faults.Hold(fault.Txn, 1)
-				release := startBlocked(t, t.Context(), slow.Unlock)
+				release := startBlocked(t, t.Context(), slow.giveBack)
 				overtake(t, l, quick)
 
 				restore()
-				require.NoError(t, quick.Lock(t.Context()))
+				require.NoError(t, quick.take(t.Context()))
 				etcdtest.RequireBlocked(t, release)
 				deletion.Open()
 				require.NoError(t, release.Wait(t))
-				require.True(t, l.isTrue(t, quick.IsOwner()))
+				require.True(t, l.isTrue(t, quick.owns()))
 			})
 		})
 	}

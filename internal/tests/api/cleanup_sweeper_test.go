@@ -199,7 +199,7 @@ func (l *lockTest) loseJoins(t *testing.T, names ...string) {
 	joins := l.faults.HoldAll(fault.Txn)
 	defer joins.Open()
 	together(len(names), func(i int) {
-		assert.Equal(t, context.DeadlineExceeded, concurrency.NewRWMutex(l.session, names[i]).Lock(ctx))
+		assert.Equal(t, context.DeadlineExceeded, concurrency.NewElection(l.session, names[i]).Campaign(ctx, ""))
 	})
 }
 

@@ -52,9 +52,9 @@ func TestAcquire_Again(t *testing.T) {
 		require.NoError(t, h.take(ctx))
 		rev := h.Rev()
 		waiter := startBlocked(t, ctx, l.opponent(t).take)
-		require.NoError(t, h.take(ctx))
+		l.takeAgain(t, h.take)
 		if h.try != nil {
-			require.NoError(t, h.try(ctx))
+			l.takeAgain(t, h.try)
 		}
 		require.Equal(t, rev, h.Rev())
 		etcdtest.RequireBlocked(t, waiter)
@@ -539,7 +539,7 @@ func TestRelease_CanBeRetried(t *testing.T) {
 		for _, failure := range releaseFailures {
 			require.NoError(t, h.take(t.Context()))
 			require.Equal(t, failure.want, h.giveBack(failure.prepare(t, l)))
-			require.Empty(t, h.Key(), failure.name)
+			requireNoKey(t, h, failure.name)
 			require.NoError(t, h.giveBack(t.Context()), failure.name)
 			require.Empty(t, l.sessionKeys(t), failure.name)
 			etcdtest.Settle()
@@ -606,8 +606,8 @@ func TestHandle_WithoutSession(t *testing.T) {
 	for _, k := range reentrantKinds {
 		t.Run(k.name, func(t *testing.T) {
 			h := k.handle(&concurrency.Session{}, "name")
-			require.Empty(t, h.Key())
-			require.Zero(t, h.Rev())
+			requireNoKey(t, h)
+			requireNoRev(t, h)
 			require.Nil(t, h.header())
 			requireOurPanic(t, func() { h.take(t.Context()) })
 		})

@@ -23,7 +23,7 @@ func TestCtx_NotHeld(t *testing.T) {
 		has := func(when string) {
 			require.Error(t, h.Ctx().Err(), when)
 			require.Equal(t, h.released, context.Cause(h.Ctx()), when)
-			require.Empty(t, h.Key(), when)
+			requireNoKey(t, h, when)
 			requireNoRev(t, h)
 			require.False(t, l.isTrue(t, h.owns()), when)
 		}
@@ -55,7 +55,7 @@ func TestCtx_Lifetime(t *testing.T) {
 				wg.Go(func() { assert.Same(t, ctx, h.Ctx()) })
 			}
 			wg.Wait()
-			require.NoError(t, h.take(t.Context()), "taken again by the same handle")
+			l.takeAgain(t, h.take)
 			require.Same(t, ctx, h.Ctx())
 			l.watched(t, 1)
 			require.NoError(t, ctx.Err())
@@ -462,7 +462,6 @@ func TestHandle_ReportsLoss(t *testing.T) {
 				if l.kind.wrapped {
 					etcdtest.Settle() // the later ticket may be another tenant's, so only a read shows the loss
 				}
-				require.Empty(t, h.Key())
 				requireNoRev(t, h)
 				require.NotEqual(t, guard, h.owns())
 				resp, err := l.outside.Txn(t.Context()).If(h.owns()).Commit()
@@ -486,7 +485,6 @@ func TestHandle_ReportsLoss(t *testing.T) {
 			require.NoError(t, h.take(t.Context()))
 			revoke(t, l.outside, l.session)
 			requireClosed(t, l.session.Done(), "the session")
-			require.Empty(t, h.Key())
 			requireNoRev(t, h)
 			requireExpired(t, h.during(t.Context(), mustNotRun(t)))
 			require.NoError(t, h.giveBack(t.Context()))
@@ -503,8 +501,7 @@ func TestHandle_StaysLostAfterClientClose(t *testing.T) {
 	require.NoError(t, l.session.Close())
 	for _, end := range []func() error{func() error { return nil }, l.client.Close} {
 		require.NoError(t, end())
-		require.Empty(t, l.mutex.Key())
-		require.Zero(t, l.mutex.Rev())
+		require.EqualValues(t, unheldRev, l.mutex.Rev())
 		require.Equal(t, concurrency.ErrElectionNotLeader, e.Proclaim(t.Context(), "value"))
 	}
 	require.Equal(t, context.Canceled, l.mutex.Do(t.Context(), mustNotRun(t)))
@@ -514,6 +511,8 @@ func TestHandle_StaysLostAfterClientClose(t *testing.T) {
 func requireNoRev(t *testing.T, h holder) {
 	t.Helper()
 	if _, election := h.accessors.(*concurrency.Election); !election {
-		require.Zero(t, h.Rev())
+		require.EqualValues(t, unheldRev, h.Rev())
+	} else {
+		require.Empty(t, h.Key())
 	}
 }

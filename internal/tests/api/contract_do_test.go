@@ -34,7 +34,7 @@ func TestDo_HoldsDuringWork(t *testing.T) {
 		}))
 		require.Equal(t, 1, runs)
 		require.Empty(t, etcdtest.Keys(t, l.outside, l.name+"/"))
-		require.Empty(t, h.Key())
+		requireNoKey(t, h)
 		require.Error(t, h.Ctx().Err())
 	})
 }
@@ -246,7 +246,7 @@ func TestDo_Loss(t *testing.T) {
 				return nil
 			})
 			require.Equal(t, concurrency.ErrDeadline, err)
-			require.Empty(t, h.Key())
+			requireNoKey(t, h)
 			requireExpired(t, h.during(t.Context(), mustNotRun(t)))
 		})
 	})
@@ -350,7 +350,7 @@ func TestDo_UnresponsiveServer(t *testing.T) {
 				requireNotReleased(t, context.Canceled, promptly(t, call))
 				l.waitKeys(t, 1)
 				l.waitCleanedUp(t)
-				etcdtest.Eventually(t, func() bool { return h.Key() == "" }, "the release is answered")
+				etcdtest.Eventually(t, func() bool { return h.Key() == "" || h.Key() == unheldKey }, "the release is answered")
 				require.NoError(t, h.during(t.Context(), func(context.Context) error { return nil }))
 			})
 		})

@@ -61,7 +61,7 @@ func TestHold_UnlockInsideDoCountsOnce(t *testing.T) {
 
 func TestHold_LockInsideDoEndsWithIt(t *testing.T) {
 	t.Parallel()
-	eachLock(t, reentrantKinds, func(t *testing.T, l *lockTest, h holder) {
+	eachLock(t, upstreamKinds, func(t *testing.T, l *lockTest, h holder) {
 		require.NoError(t, h.during(t.Context(), h.take))
 		require.Empty(t, l.sessionKeys(t))
 	})
@@ -116,7 +116,7 @@ func TestHold_LockAfterRestore(t *testing.T) {
 	require.NoError(t, old.Lock(ctx))
 	store.KV = backup.KV
 	require.NoError(t, m.Lock(ctx))
-	etcdtest.Eventually(t, func() bool { return old.Key() == "" }, "the old holder learns of its loss")
+	etcdtest.Eventually(t, func() bool { return old.Rev() == unheldRev }, "the old holder learns of its loss")
 	require.NoError(t, old.Unlock(ctx))
 	require.EqualValues(t, 2, m.Rev())
 }

@@ -25,7 +25,7 @@ func TestFollower_CampaignForgetsTheLeadersKey(t *testing.T) {
 		claim := follower.Ctx()
 		campaign := b.waits(t, t.Context(), follower, "follower", 2)
 		require.Empty(t, follower.Key())
-		require.Zero(t, follower.Rev())
+		require.EqualValues(t, unheldRev, follower.Rev())
 		require.Equal(t, concurrency.ErrElectionNotLeader, cause(t, claim))
 		require.Equal(t, concurrency.ErrElectionNotLeader, follower.Proclaim(t.Context(), "follower"))
 		require.NoError(t, follower.Resign(t.Context()))

@@ -32,6 +32,32 @@ type accessors interface {
 	Rev() int64
 }
 
+// These are the Key and Rev of a handle without a lock.
+const (
+	unheldKey = "\x00"
+	unheldRev = -1
+)
+
+// requireNoKey checks a handle that has acquired nothing, or has released it.
+func requireNoKey(tb testing.TB, h holder, msg ...any) {
+	tb.Helper()
+	require.Contains(tb, []string{"", unheldKey}, h.Key(), msg...)
+}
+
+// takeAgain acquires a handle that is held. Only upstream's types allow that.
+func (l *lockTest) takeAgain(tb testing.TB, take func(context.Context) error) {
+	tb.Helper()
+	if err := take(tb.Context()); l.isGuarded() {
+		require.Equal(tb, concurrency.ErrHeld, err)
+	} else {
+		require.NoError(tb, err)
+	}
+}
+
+func (l *lockTest) isGuarded() bool {
+	return slices.ContainsFunc(guardedKinds, func(k lockKind) bool { return k.name == l.kind.name })
+}
+
 // header returns the Header of a handle. Locks has none.
 func (h holder) header() *etcdserverpb.ResponseHeader {
 	return h.accessors.(interface {
@@ -90,9 +116,6 @@ type lastKey struct{ *concurrency.MultiMutex }
 
 func (m lastKey) Key() string {
 	keys := m.Keys()
-	if len(keys) == 0 {
-		return ""
-	}
 	return keys[len(keys)-1]
 }
 
@@ -147,14 +170,14 @@ var (
 
 	// upstreamKinds are the types that upstream has too. All handles of a session share one key.
 	upstreamKinds = []lockKind{mutexKind, electionKind, wrappedMutexKind}
-	// guardedKinds return ErrHeld to a second goroutine that uses the same handle.
+	// guardedKinds return ErrHeld while the handle is held.
 	guardedKinds = []lockKind{
 		{name: "Writer", handle: writerOf},
 		{name: "Reader", handle: readerOf, shared: true},
 		{name: "Semaphore", handle: permitOf(1)},
 		{name: "MultiMutex", handle: multiMutexOf},
 	}
-	// reentrantKinds let a holder acquire its handle again, and retry a release that has failed.
+	// reentrantKinds let a holder ask for its handle again, and retry a release that has failed.
 	reentrantKinds = slices.Concat(upstreamKinds, guardedKinds)
 	// handleKinds are bound to one session.
 	handleKinds = slices.Concat(reentrantKinds, []lockKind{localMutexKind})

@@ -19,7 +19,7 @@ func TestNilSession_PanicsOnlyWhenNeeded(t *testing.T) {
 	ctx := t.Context()
 	m, locker := concurrency.NewMutex(nil, "name"), concurrency.NewLocker(nil, "name")
 	require.Empty(t, m.Key())
-	require.Zero(t, m.Rev())
+	require.EqualValues(t, unheldRev, m.Rev())
 	require.Nil(t, m.Header())
 	require.Error(t, m.Ctx().Err())
 	require.Equal(t, concurrency.ErrLockReleased, m.Unlock(ctx))

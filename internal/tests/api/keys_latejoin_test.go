@@ -56,25 +56,29 @@ func TestLateJoin_AfterAHookHasPanickedLeavesNoKey(t *testing.T) {
 	})
 }
 
-// An RWMutex that writes has no use for the key of its reader. Another handle ends the write lock, so the RWMutex gets no
-// further call.
+// An RWMutex that writes has no use for the key of its reader.
 func TestLateJoin_OfAReaderThatNowWritesLeavesNoKey(t *testing.T) {
 	t.Parallel()
 	for name, readAndWrite := range map[string]func(*testing.T, *service, *process, *concurrency.RWMutex) (land func()){
 		"EvictedReader": func(t *testing.T, s *service, p *process, m *concurrency.RWMutex) func() {
 			land := s.strandNextTxn(p)
 			require.NoError(t, m.RLock(t.Context()))
+			held := m.Ctx()
 			_, err := s.outside.Delete(t.Context(), m.Key())
 			require.NoError(t, err)
+			requireClosed(t, held.Done(), "the read lock")
 			require.NoError(t, m.Lock(t.Context()))
 			return land
 		},
 		"ReaderThatGivesUp": func(t *testing.T, s *service, p *process, m *concurrency.RWMutex) func() {
-			require.NoError(t, m.Lock(t.Context()))
+			rival := lockOf(session(t, s.outside), "lock")
+			require.NoError(t, rival.take(t.Context()))
 			land := s.strandNextTxn(p)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
 			require.Equal(t, context.DeadlineExceeded, m.RLock(ctx))
+			require.NoError(t, rival.giveBack(t.Context()))
+			require.NoError(t, m.Lock(t.Context()))
 			return land
 		},
 	} {
@@ -82,9 +86,10 @@ func TestLateJoin_OfAReaderThatNowWritesLeavesNoKey(t *testing.T) {
 			runService(t, func(t *testing.T, s *service) {
 				p := s.process("process")
 				own := session(t, p.client)
-				land := readAndWrite(t, s, p, concurrency.NewRWMutex(own, "lock"))
-				takeRepeatedly(t, lockOf(own, "lock"), 1)
+				m := concurrency.NewRWMutex(own, "lock")
+				land := readAndWrite(t, s, p, m)
 				land()
+				require.NoError(t, m.Unlock(t.Context()))
 				s.requireQueueEmpties()
 			})
 		})

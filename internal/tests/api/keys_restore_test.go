@@ -308,7 +308,7 @@ func TestRestore_HolderHearsOfALossThatAnotherHandleHasFound(t *testing.T) {
 		s.bump()
 
 		require.Equal(t, concurrency.ErrLocked, l.handle().TryLock(t.Context()))
-		require.Empty(t, holder.Key())
+		require.EqualValues(t, unheldRev, holder.Rev())
 	})
 }
 
@@ -356,7 +356,7 @@ func TestRestore_MultiMutexThatAsksAgainLeavesNoKey(t *testing.T) {
 
 				s.network.SetRoundTrip(virtual.RoundTrip{Min: 20 * time.Millisecond, Max: 20 * time.Millisecond})
 				askAgain(t, s, m)
-				require.Empty(t, m.Keys())
+				require.EqualValues(t, unheldRev, m.Rev())
 				require.Len(t, etcdtest.Keys(t, s.outside, "a/"), 1)
 				require.Empty(t, etcdtest.Keys(t, s.outside, "b/"))
 			})

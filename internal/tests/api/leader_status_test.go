@@ -186,7 +186,7 @@ func TestLeaderStatus_Failover(t *testing.T) {
 		require.NoError(t, second.Health())
 
 		network.Stall(time.Minute)
-		time.Sleep(8 * time.Second)
+		time.Sleep(7 * time.Second)
 		requireStatus(t, first, true, "first")
 		require.ErrorIs(t, first.Health(), concurrency.ErrNoAnswer)
 		time.Sleep(40 * time.Second)

@@ -87,9 +87,9 @@ func TestLocalMutexPassesOn(t *testing.T) {
 			require.NoError(t, m.lock.Unlock(ctx))
 			require.Equal(t, "Txn 1", m.calls())
 			m.waitKeys(t, 0)
-			require.Zero(t, m.lock.Rev())
+			require.EqualValues(t, unheldRev, m.lock.Rev())
 			require.Zero(t, m.lock.Seq())
-			require.Empty(t, m.lock.Key())
+			require.Equal(t, unheldKey, m.lock.Key())
 		}},
 		teamTest{"also if the context of Unlock has ended", func(t *testing.T, m team) {
 			require.NoError(t, m.lock.Lock(t.Context()))
@@ -188,7 +188,7 @@ func lostWithTheLease(t *testing.T, m team) {
 	for _, call := range calls {
 		require.Equal(t, concurrency.ErrSessionExpired, call.Wait(t))
 	}
-	require.Zero(t, m.lock.Rev())
+	require.EqualValues(t, unheldRev, m.lock.Rev())
 	require.Zero(t, m.lock.Seq())
 	require.NoError(t, m.lock.Unlock(ctx))
 	require.Equal(t, concurrency.ErrLockReleased, m.lock.Unlock(ctx))
@@ -230,7 +230,7 @@ func TestLocalMutexWithAHandlePerRequest(t *testing.T) {
 				lock := concurrency.NewLocalMutex(m.session, m.name)
 				assert.NoError(t, lock.Do(ctx, func(context.Context) error {
 					assert.Equal(t, concurrency.ErrLockReleased, m.lock.Unlock(ctx), "by another handle")
-					assert.Empty(t, m.lock.Key())
+					assert.Equal(t, unheldKey, m.lock.Key())
 					assert.NotEmpty(t, lock.Key())
 					work()
 					return nil
@@ -389,7 +389,7 @@ func TestLocalMutexIsHeldUntilItsKeyIsDeleted(t *testing.T) {
 		call := etcdtest.Go(func() error { return m.lock.Unlock(ctx) })
 		requireClosed(t, deletion.Reached(), "the deletion")
 		require.Equal(t, concurrency.ErrLocked, m.lock.TryLock(ctx))
-		require.Zero(t, m.lock.Rev())
+		require.EqualValues(t, unheldRev, m.lock.Rev())
 		require.Equal(t, concurrency.ErrLockReleased, context.Cause(m.lock.Ctx()))
 		next := m.asks(t, ctx)
 		deletion.Open()

@@ -21,7 +21,7 @@ func TestRWMutex_Keys(t *testing.T) {
 	l := newLockTest(t)
 	m, other := l.rw(), l.rw()
 	require.NoError(t, m.Lock(ctx))
-	require.Equal(t, fmt.Sprintf("%s/%x", l.name, l.session.Lease()), m.Key(), "a Mutex has the same")
+	require.Regexp(t, fmt.Sprintf("^%s/%x/[0-9a-f]{16}$", l.name, l.session.Lease()), m.Key())
 	require.NoError(t, m.Unlock(ctx))
 	require.NoError(t, m.RLock(ctx))
 	require.NoError(t, other.RLock(ctx))
@@ -41,7 +41,7 @@ func TestRWMutex_ReadersShare(t *testing.T) {
 	for _, m := range []*concurrency.RWMutex{a, b, c} {
 		require.NoError(t, m.RLock(ctx))
 	}
-	require.NoError(t, a.RLock(ctx), "a handle that reads already")
+	require.Equal(t, concurrency.ErrHeld, a.RLock(ctx), "a handle that reads already")
 	l.waitKeys(t, 3)
 	require.NoError(t, a.RUnlock(ctx))
 	l.waitKeys(t, 2)
@@ -133,8 +133,8 @@ func TestRWMutex_Order(t *testing.T) {
 			behind := l.rival(t)
 			write := l.waits(t, 3, func() error { return behind.Lock(ctx) })
 			require.Equal(t, concurrency.ErrLocked, l.rw().TryRLock(ctx))
-			require.NoError(t, reader.TryRLock(ctx), "holds it already")
-			require.NoError(t, reader.RLock(ctx), "holds it already")
+			require.Equal(t, concurrency.ErrHeld, reader.TryRLock(ctx))
+			require.Equal(t, concurrency.ErrHeld, reader.RLock(ctx))
 			l.waitKeys(t, 3)
 			require.NoError(t, reader.RUnlock(ctx))
 			require.NoError(t, other.RUnlock(ctx))
@@ -143,15 +143,21 @@ func TestRWMutex_Order(t *testing.T) {
 	})
 }
 
-// The writer and the readers of one session, or of one handle, exclude each other.
-// The manual warns of this, because etcd's recipe lets only one in.
-func TestRWMutex_WritersOfOneSessionHoldTogether(t *testing.T) {
+func TestRWMutex_HandleWaitsInBothModes(t *testing.T) {
 	t.Parallel()
-	s, name := session(t, client(t)), prefix(t)
-	first, second := concurrency.NewRWMutex(s, name), concurrency.NewRWMutex(s, name)
-	require.NoError(t, first.Lock(t.Context()))
-	require.NoError(t, etcdtest.Go(func() error { return second.TryLock(t.Context()) }).Wait(t))
-	require.Equal(t, first.Rev(), second.Rev())
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		ctx, rival, m := t.Context(), l.held(t), l.rw()
+		read, write := startBlocked(t, ctx, m.RLock), startBlocked(t, ctx, m.Lock)
+		require.NoError(t, rival.Unlock(ctx))
+		require.NoError(t, read.Wait(t))
+		etcdtest.RequireBlocked(t, write)
+
+		require.NoError(t, m.RUnlock(ctx))
+		require.NoError(t, write.Wait(t))
+		require.Equal(t, concurrency.ErrLocked, l.rw().TryRLock(ctx))
+		require.NoError(t, m.Unlock(ctx))
+		l.waitKeys(t, 0)
+	})
 }
 
 func TestRWMutex_NoUpgrade(t *testing.T) {
@@ -159,25 +165,48 @@ func TestRWMutex_NoUpgrade(t *testing.T) {
 	ctx := t.Context()
 	l := newLockTest(t)
 	m := l.rw()
+
 	require.NoError(t, m.RLock(ctx))
-	require.Equal(t, concurrency.ErrLocked, m.TryLock(ctx))
-	require.NotEmpty(t, m.Key(), "it still reads")
-	require.NoError(t, m.Ctx().Err())
+	require.Equal(t, concurrency.ErrHeld, m.Lock(ctx))
+	require.Equal(t, concurrency.ErrHeld, m.TryLock(ctx))
 	require.Equal(t, concurrency.ErrLockReleased, m.Unlock(ctx), "it holds no write lock")
-	l.waitKeys(t, 1)
-	write := l.waits(t, 2, func() error { return m.Lock(ctx) })
+	require.NoError(t, m.Ctx().Err(), "it still reads")
 	require.NoError(t, m.RUnlock(ctx))
-	require.NoError(t, write.Wait(t))
-	require.Equal(t, concurrency.ErrLocked, m.TryRLock(ctx))
+
+	require.NoError(t, m.Lock(ctx))
+	require.Equal(t, concurrency.ErrHeld, m.RLock(ctx))
+	require.Equal(t, concurrency.ErrHeld, m.TryRLock(ctx))
 	require.Equal(t, concurrency.ErrLockReleased, m.RUnlock(ctx), "it holds no read lock")
-	l.waitKeys(t, 1)
-	require.NotEmpty(t, m.Key())
-	giveUp, cancel := context.WithCancel(ctx)
-	read := l.waits(t, 2, func() error { return m.RLock(giveUp) })
-	cancel()
-	require.Equal(t, context.Canceled, read.Wait(t))
-	require.NoError(t, m.Ctx().Err(), "what failed was another place of the handle")
+	require.NoError(t, m.Ctx().Err(), "it still writes")
 	l.waitKeys(t, 1)
 	require.NoError(t, m.Unlock(ctx))
+	l.waitKeys(t, 0)
+}
+
+func TestRWMutex_WriterGetsPastAnInheritedKeyOfAMutex(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		l.name = prefix(t) // all servers in virtual time grant the same lease IDs
+		lease, err := l.outside.Grant(t.Context(), 60)
+		require.NoError(t, err)
+		l.put(t, fmt.Sprintf("%s/%x", l.name, lease.ID), lease.ID)
+
+		m := concurrency.NewRWMutex(session(t, l.client, concurrency.WithLease(lease.ID)), l.name)
+		require.NoError(t, within(t, 10*time.Second, func() error { return m.Lock(t.Context()) }))
+		l.waitKeys(t, 1)
+	})
+}
+
+func TestRWMutex_ResumeMutexReleasesAWriteLock(t *testing.T) {
+	t.Parallel()
+	l := newLockTest(t)
+	m := l.rw()
+	require.NoError(t, m.Lock(t.Context()))
+	key, rev := m.Key(), m.Rev()
+	l.session.Orphan()
+
+	resumed := concurrency.ResumeMutex(session(t, l.outside, concurrency.WithLease(l.session.Lease())), l.name, key, rev)
+	require.True(t, l.isTrue(t, resumed.IsOwner()))
+	require.NoError(t, resumed.Unlock(t.Context()))
 	l.waitKeys(t, 0)
 }

@@ -44,7 +44,7 @@ func TestSemaphore_ReleasesInAnyOrder(t *testing.T) {
 			queue = slices.Delete(queue, i, i+1)
 			etcdtest.Settle()
 			for i, p := range queue {
-				require.Equal(t, i < permits, p.Key() != "", "position %d of %d", i, len(queue))
+				require.Equal(t, i < permits, p.Rev() > 0, "position %d of %d", i, len(queue))
 			}
 		}
 	})

@@ -51,7 +51,7 @@ func TestTrace_RefusedReadIsALoss(t *testing.T) {
 }
 
 func TestTrace_AcquiringAgainAfterARefusedRead(t *testing.T) {
-	eachDeniedHolder(t, kindsNamed("Mutex", "Election", "Semaphore"), func(t *testing.T, h holder, r *record, deny func()) {
+	eachDeniedHolder(t, kindsNamed("Mutex", "Election"), func(t *testing.T, h holder, r *record, deny func()) {
 		require.NoError(t, h.take(t.Context()))
 		first := h.Ctx()
 		deny()

@@ -199,8 +199,7 @@ func silentObserver(e *env) error {
 	return ends(fresh, e.heard(), nil)
 }
 
-// lost says what a handle says of itself after its session has ended by the loss.
-func saysLost(e *env) error {
+func keepsLostKey(e *env) error {
 	for how, lose := range map[string]func(p *party){
 		"revoked": (*party).revoke,
 		"expired": func(p *party) { p.network.Stall(time.Hour) },
@@ -212,7 +211,7 @@ func saysLost(e *env) error {
 			return fmt.Errorf("%s: the session lives", how)
 		}
 		for _, h := range p.handles {
-			if key := h.Key(); key != "" {
+			if key := h.Key(); key != p.place() {
 				return fmt.Errorf("%s: the key is %q", how, key)
 			}
 		}

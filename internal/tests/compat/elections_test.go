@@ -51,7 +51,7 @@ var electionRows = []row{
 		{name: "leaders", run: observeLeaders, form: candidacy},
 		{name: "end", run: observeEnds, form: candidacy},
 	}},
-	{"E8", "Key and Rev are empty until the candidate is elected", []part{
+	{"E8", "Key is empty and Rev is -1 until the candidate is elected", []part{
 		{run: keyWhileWaiting, on: realServer, form: candidacy, isolate: upstreamOnly, upstream: "while waiting"},
 	}},
 	{"E9", "a holder keeps the lock if a second Campaign or Lock is canceled", []part{
@@ -336,14 +336,14 @@ func keyWhileWaiting(e *env) error {
 	e.must(leader.Campaign(e.Context(), "a"))
 	el, p := e.election()
 	call := p.queueCampaign(el, 2)
-	if el.Key() != "" || el.Rev() != 0 {
+	if el.Key() != "" || el.Rev() != -1 {
 		return fmt.Errorf("while waiting: Key is %q, Rev is %d", el.Key(), el.Rev())
 	}
 	e.must(leader.Resign(e.Context()))
 	if err := ends(call, ample, nil); err != nil {
 		return err
 	}
-	if el.Key() != p.place() || el.Rev() == 0 {
+	if el.Key() != p.place() || el.Rev() <= 0 {
 		return fmt.Errorf("elected: Key is %q, Rev is %d", el.Key(), el.Rev())
 	}
 	term := el.Rev()

@@ -59,7 +59,7 @@ var lockRows = []row{
 	{"L10", "Unlock of a lost lock returns nil and affects nobody", []part{
 		{run: unlockLost, form: eitherForm, pairs: true},
 	}},
-	{"L11", "without the lock, IsOwner is false and Key is empty", []part{
+	{"L11", "without the lock, IsOwner is false and Key is no key of the lock", []part{
 		{run: ownerOfNothing, upstream: "key is not provided"},
 	}},
 	{"L12", "after a wait, Header has a revision at which the lock was held", []part{
@@ -100,8 +100,8 @@ var lockRows = []row{
 		{name: "wait", run: silentWait, on: realServer, paths: remotePaths, form: eitherForm, upstream: "still waiting"},
 		{name: "Observe", run: silentObserver, on: realServer, paths: remotePaths, form: candidacy, upstream: "still waiting"},
 	}},
-	{"L21", "Key is empty after a loss", []part{
-		{name: "lock", run: saysLost, on: virtualServer, paths: remotePaths, upstream: "the key is"},
+	{"L21", "after a loss, a Mutex keeps its Key, and that of an Election is empty", []part{
+		{name: "lock", run: keepsLostKey, on: virtualServer, paths: remotePaths},
 		{name: "leadership", run: saysLostLeadership, form: candidacy, upstream: "the key is"},
 	}},
 	{"L22", "the session has ended when an error says so", []part{
@@ -546,7 +546,7 @@ func ownerOfNothing(e *env) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", when, err)
 		}
-		if resp.Succeeded != want || (m.Key() == "") == want {
+		if resp.Succeeded != want || (m.Key() == p.place()) != want {
 			return fmt.Errorf("%s: IsOwner is %v, Key is %q", when, resp.Succeeded, m.Key())
 		}
 		return nil

@@ -174,7 +174,10 @@ func (w *world) do(s step) string {
 			*h = *w.newHandle(session)
 		}
 	case key:
-		return w.label(h.key())
+		if key := h.key(); key != "\x00" { // which may also be the name
+			return w.label(key)
+		}
+		return "\x00"
 	case guard:
 		resp, err := w.client.Txn(w.ctx).If(h.guard()).Commit()
 		if err != nil {
@@ -221,6 +224,8 @@ func (w *world) doElection(s step, h *handle) string {
 		switch h.election.Rev() {
 		case 0:
 			return "zero"
+		case -1:
+			return "none"
 		case ticket:
 			return "current"
 		}

@@ -221,7 +221,8 @@ type Call struct {
 	Ended  time.Duration `json:"ended,omitempty"` // when its context had ended and its work had stopped, 0: after the call
 	Due    time.Duration `json:"due,omitempty"`   // when it had to return even if its context lived, 0: never
 	Error  string        `json:"error,omitempty"`
-	Given  bool          `json:"given,omitempty"` // the error was injected
+	Given  bool          `json:"given,omitempty"`  // the error was injected
+	OwnKey bool          `json:"ownKey,omitempty"` // its handle doesn't share the key of its session
 }
 
 // Fault is something that was done to the servers or to the connections.

@@ -3,6 +3,7 @@ package workload
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -15,6 +16,8 @@ type arrivals struct {
 	mu       sync.Mutex            // guards the fields below, and those of each arrival
 	waiting  map[string][]*arrival // by name
 	unserved map[string]int        // by name, the calls that wait or have failed
+
+	unshared atomic.Bool // some calls may not share, so those of one kind may overtake each other too
 }
 
 // An arrival is a call that asks for a lock.
@@ -65,7 +68,7 @@ func (q *arrivals) serve(a *arrival) arrival {
 	for _, earlier := range q.waiting[a.name] {
 		switch {
 		case !earlier.precedes(a):
-		case earlier.kind != a.kind && q.unserved[a.name] >= overloadFailures:
+		case (earlier.kind != a.kind || q.unshared.Load()) && q.unserved[a.name] >= overloadFailures:
 			earlier.excused = true
 		default:
 			earlier.overtaken = true

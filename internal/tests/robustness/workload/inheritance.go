@@ -103,7 +103,7 @@ func (w *worker) inherit(ctx context.Context, l *lineage, s *concurrency.Session
 	}
 
 	guards := guardsOf(b.handle)
-	token := b.handle.Rev() // read second, so that 0 shows the guards to be those of a lost lock
+	token := max(b.handle.Rev(), 0) // read second, so that 0 shows the guards to be those of a lost lock
 	Pause(ctx, w.holdTime())
 
 	// A failed call may have begun to delete a ticket before the successor continued with it.

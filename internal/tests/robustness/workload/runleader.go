@@ -12,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/lock"
 	"example.com/etcd/concurrency/internal/tests/robustness/history"
 )
 
@@ -32,6 +33,7 @@ type candidacy struct {
 type term struct {
 	ctx         context.Context
 	session     *concurrency.Session
+	token       int64
 	returned    time.Duration
 	result      error
 	interrupted bool // its context had ended when it returned
@@ -81,8 +83,9 @@ func (w *worker) grant(ctx context.Context, ttl time.Duration) clientv3.LeaseID 
 
 // run calls RunLeader.
 func (c *candidacy) run(ctx context.Context) error {
-	opts := []concurrency.LeaderOption{
-		concurrency.WithTTL(int(c.ttl / time.Second)), concurrency.WithSafetyMargin(c.margin), concurrency.WithLease(c.given),
+	opts := []concurrency.LeaderOption{concurrency.WithTTL(int(c.ttl / time.Second)), concurrency.WithLease(c.given)}
+	if c.margin == 0 {
+		opts = append(opts, concurrency.WithSafetyMargin(0))
 	}
 	if c.status != nil {
 		opts = append(opts, concurrency.WithStatus(c.status))
@@ -184,7 +187,7 @@ func (c *candidacy) serve(running, ctx context.Context, e *concurrency.Election)
 	}
 	c.checkStatus(ctx, e)
 
-	t := &term{ctx: ctx, session: e.Session(), returned: c.Now(), interrupted: ctx.Err() != nil}
+	t := &term{ctx: ctx, session: e.Session(), token: e.Rev(), returned: c.Now(), interrupted: ctx.Err() != nil}
 	switch {
 	case c.rnd.IntN(6) == 0:
 		t.result = errWork
@@ -259,6 +262,28 @@ func (c *candidacy) checkStatus(ctx context.Context, e *concurrency.Election) {
 	}
 }
 
+// checkResult checks that RunLeader has returned the result of its last term, with the loss if its key was deleted before.
+func (c *candidacy) checkResult(t *term, err error) {
+	reportsLoss := errors.Is(err, concurrency.ErrSessionExpired)
+	c.expect("run", errors.Is(err, t.result) || t.result == nil && reportsLoss,
+		"RunLeader returned %v after its work had finished with %v", err, t.result)
+	if !c.Plan.knowsKeys() {
+		return
+	}
+
+	gone, isGone := c.audit.goneAt(ownership{Hold: history.Hold{Name: runElection, Token: t.token, Lease: int64(c.leaseOf(t.session))}})
+	if errors.Is(err, concurrency.ErrKeyDeleted) {
+		c.expect("loss", isGone, "RunLeader returned %q, and token %d exists", err, t.token)
+	}
+
+	// A resignation that is cut short shows nothing, and after a failed request, it may have deleted the key itself.
+	resigning := Span{t.returned, c.Now()}
+	smooth := resigning.Length() < lock.CleanupWait && c.longestUndisturbed(resigning) == resigning.Length()
+	if isGone && gone < t.returned && !t.interrupted && smooth {
+		c.expect("loss", reportsLoss, "RunLeader returned %v, and token %d was gone %v before its work had returned", err, t.token, t.returned-gone)
+	}
+}
+
 // checkReturn checks the result of RunLeader, and what it has left. [history.Check] finds errors that it must not return.
 func (c *candidacy) checkReturn(err error) {
 	c.expect("run", !c.working.Load(), "RunLeader has returned before its work")
@@ -272,7 +297,7 @@ func (c *candidacy) checkReturn(err error) {
 		c.expect("run", err != nil && err != errWork, "RunLeader returned %v in spite of WithRestart", err)
 		c.expect("run", !c.awaitsReport(), "RunLeader has returned, and has not reported the failure of its work")
 	case t != nil && t.final():
-		c.expect("run", errors.Is(err, t.result), "RunLeader returned %v after its work had finished with %v", err, t.result)
+		c.checkResult(t, err)
 	case t == nil || t.interrupted:
 		c.expect("run", err != nil, "RunLeader returned nil although its work did not lead to the end")
 	}

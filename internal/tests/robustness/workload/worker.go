@@ -103,7 +103,7 @@ type pendingCall struct {
 
 // call makes a call, records it, and checks what is promised of it.
 func (w *worker) call(ctx context.Context, c call, f func(context.Context) error) error {
-	record := history.Call{Who: w.who, Op: c.op, Name: c.name, Lease: int64(c.lease), Call: w.Now()}
+	record := history.Call{Who: w.who, Op: c.op, Name: c.name, Lease: int64(c.lease), OwnKey: c.turn, Call: w.Now()}
 	pending := &pendingCall{op: c.op, name: c.name, since: record.Call}
 	if c.due > 0 && w.here() {
 		pending.due = record.Call + c.due

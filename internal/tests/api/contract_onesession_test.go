@@ -1,0 +1,70 @@
+package api_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
+)
+
+// eachOnOneSession runs a test for each exclusive kind whose Do or Lead has to exclude the other goroutines of its session.
+func eachOnOneSession(t *testing.T, test func(t *testing.T, l *lockTest, open func() holder)) {
+	t.Parallel()
+	for name, kind := range map[string]func(*concurrency.Session, string) holder{
+		"Mutex": lockOf, "Election": leadershipOf, "Writer": writerOf,
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtualLockTest(t, func(t *testing.T, l *lockTest) { test(t, l, func() holder { return kind(l.session, l.name) }) })
+		})
+	}
+}
+
+func TestOneSession_EachCallHasItsOwnTermAndToken(t *testing.T) {
+	eachOnOneSession(t, func(t *testing.T, l *lockTest, open func() holder) {
+		var tokens []int64
+		var calls []*etcdtest.Call
+		began := time.Now()
+		for range 8 {
+			h := open()
+			calls = append(calls, etcdtest.Go(func() error {
+				return h.during(t.Context(), func(ctx context.Context) error {
+					time.Sleep(time.Second)
+					tokens = append(tokens, h.Rev())
+					return context.Cause(ctx)
+				})
+			}))
+		}
+		for _, call := range calls {
+			require.NoError(t, call.Wait(t))
+		}
+		require.GreaterOrEqual(t, time.Since(began), 8*time.Second)
+		require.IsIncreasing(t, tokens)
+		l.waitKeys(t, 0)
+	})
+}
+
+func TestOneSession_WaitEndsWithItsContextOrSession(t *testing.T) {
+	eachOnOneSession(t, func(t *testing.T, l *lockTest, open func() holder) {
+		never := func(context.Context) error {
+			assert.Fail(t, "the work has run")
+			return nil
+		}
+		err := open().during(t.Context(), func(context.Context) error {
+			brief, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			require.ErrorIs(t, open().during(brief, never), context.DeadlineExceeded)
+
+			waiter := startBlocked(t, t.Context(), func(ctx context.Context) error { return open().during(ctx, never) })
+			_, err := l.outside.Revoke(t.Context(), l.session.Lease())
+			require.NoError(t, err)
+			require.ErrorIs(t, waiter.Wait(t), concurrency.ErrSessionExpired)
+			return nil
+		})
+		require.ErrorIs(t, err, concurrency.ErrSessionExpired)
+	})
+}

@@ -1,0 +1,65 @@
+package api_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
+)
+
+func TestMutex_UnlockWithdrawsAWaitingLock(t *testing.T) {
+	t.Parallel()
+	for name, prepare := range map[string]func(*testing.T, *lockTest){
+		"new handle": func(*testing.T, *lockTest) {},
+		"after a loss": func(t *testing.T, l *lockTest) {
+			require.NoError(t, l.mutex.Lock(t.Context()))
+			l.delete(t, l.mutex.Key())
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtualLockTest(t, func(t *testing.T, l *lockTest) {
+				prepare(t, l)
+				l.held(t)
+				waiting := startBlocked(t, t.Context(), l.mutex.Lock)
+
+				require.NoError(t, l.mutex.Unlock(t.Context()))
+				require.Empty(t, l.sessionKeys(t))
+				require.Equal(t, concurrency.ErrSessionExpired, promptly(t, waiting))
+				require.Equal(t, concurrency.ErrLockReleased, l.mutex.Unlock(t.Context()))
+			})
+		})
+	}
+}
+
+func TestMutex_UnlockWithdrawsALockThatWaitsOutAnOutage(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		l.held(t)
+		waiting := startBlocked(t, t.Context(), l.mutex.Lock)
+		l.network.Stall(time.Hour)
+		time.Sleep(2 * l.session.TTL())
+
+		require.NoError(t, within(t, time.Second, func() error { return l.mutex.Unlock(t.Context()) }))
+		require.Equal(t, concurrency.ErrSessionExpired, promptly(t, waiting))
+	})
+}
+
+func TestMutex_UnlockWithdrawsNoOtherCall(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		rival, twin := l.held(t), l.handle()
+		withdrawn, other := startBlocked(t, t.Context(), l.mutex.Lock), startBlocked(t, t.Context(), twin.Lock)
+		do := etcdtest.Go(func() error { return l.mutex.Do(t.Context(), context.Cause) })
+		etcdtest.Settle()
+
+		require.NoError(t, l.mutex.Unlock(t.Context()))
+		require.Equal(t, concurrency.ErrSessionExpired, promptly(t, withdrawn))
+		require.NoError(t, rival.Unlock(t.Context()))
+		require.NoError(t, other.Wait(t))
+		require.NoError(t, do.Wait(t))
+	})
+}
