@@ -91,7 +91,7 @@ func TestSweeper_KeepsUpWithCallsThatKeepTimingOut(t *testing.T) {
 		earlyKeysLeft := func() bool { return len(etcdtest.Keys(t, s.outside, "locks/00")) > 0 } // of the first 10 s
 		for second := 0; second < 15 || earlyKeysLeft(); second++ {
 			require.Less(t, second, 300, "the keys of failed calls stay for as long as the load lasts")
-			for i := range 9 { // each key is read a dozen times, and four readers manage 133 keys a second
+			for i := range 15 {
 				go func() {
 					ctx, cancel := context.WithTimeout(t.Context(), 2500*time.Millisecond)
 					defer cancel()
