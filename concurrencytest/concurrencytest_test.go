@@ -6,15 +6,19 @@ import (
 	"errors"
 	"math"
 	"os"
+	"os/exec"
 	"runtime/metrics"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
 // What the examples don't show: which of the faults cost a session of 10 s, and with which cause it ends.
@@ -112,6 +116,31 @@ func TestServer_WriteWaitsForRestart(t *testing.T) {
 		})
 		etcd.Restart(time.Minute)
 		require.NoError(t, <-written)
+	})
+}
+
+// A child shares the file locks of the server from its fork to its exec.
+func TestServer_RestartsBesideCommands(t *testing.T) {
+	testsize.Large(t)
+	var others sync.WaitGroup
+	defer others.Wait()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	for range 4 {
+		others.Go(func() {
+			for ctx.Err() == nil {
+				assert.NoError(t, exec.Command("true").Run())
+			}
+		})
+	}
+
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		client, _ := etcd.Client()
+		for range 150 {
+			etcd.Restart(time.Second)
+		}
+		_, err := client.Put(t.Context(), "key", "value")
+		require.NoError(t, err)
 	})
 }
 

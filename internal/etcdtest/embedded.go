@@ -16,6 +16,8 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 	"google.golang.org/grpc"
+
+	"example.com/etcd/concurrency/internal/etcdtest/datadir"
 )
 
 // embedded is a member that runs inside the process.
@@ -29,6 +31,10 @@ type embedded struct {
 // launchEmbedded starts member i inside the process.
 func (c *Cluster) launchEmbedded(i int) (server, error) {
 	m, srv := c.members[i], &embedded{}
+	if err := datadir.Unlock(m.dir); err != nil {
+		return nil, err
+	}
+
 	cfg := embed.NewConfig()
 	cfg.Name, cfg.Dir = m.name, m.dir
 	client, err := url.Parse(m.client)
