@@ -254,10 +254,12 @@ func TestAnswered(t *testing.T) {
 	}
 }
 
-func TestCaller_Cancel(t *testing.T) {
+func TestCaller_CtxEndsAllCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		caller, requests := newCaller(time.Hour), 0
-		time.AfterFunc(time.Second, caller.Cancel)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		caller.Ctx = ctx
 		for range 2 {
 			_, err := Call(t.Context(), caller, func(ctx context.Context) (int, error) {
 				requests++
@@ -266,7 +268,6 @@ func TestCaller_Cancel(t *testing.T) {
 			require.Equal(t, context.Canceled, err)
 		}
 		require.Equal(t, 1, requests)
-		require.Empty(t, caller.inFlight)
 	})
 }
 
