@@ -15,7 +15,7 @@ import (
 )
 
 // library is upstream's package or this one. Unlike internal/tests/library, it uses only the API of
-// the last release, so that the benchmarks also compile with earlier commits.
+// the release, so that the benchmarks can compare a change with that.
 type library struct {
 	name      string
 	open      func(*clientv3.Client) (session, error)

@@ -1,6 +1,6 @@
 // Command peer acquires locks for the process that started it, which calls [Peer] by net/rpc over standard
-// input and output. The tests of internal/tests/released build it with each released version of the package. So
-// main.go uses only what all of them have, and the other files add what came later.
+// input and output. The tests of internal/tests/released also build main.go and handles.go with the
+// commit that has defined the key format, so only the other files may use what came later.
 package main
 
 import (
