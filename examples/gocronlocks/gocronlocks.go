@@ -8,7 +8,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"time"
 
 	"github.com/go-co-op/gocron/v2"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -74,5 +73,5 @@ func (e *Elector) Run(ctx context.Context, client *clientv3.Client, identity str
 			}
 		}
 		return leading.Err()
-	}, concurrency.WithTTL(10), concurrency.WithSafetyMargin(2*time.Second), concurrency.WithStatus(&e.status))
+	}, concurrency.WithTTL(10), concurrency.WithStatus(&e.status))
 }

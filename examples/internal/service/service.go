@@ -33,7 +33,7 @@ type Env struct {
 	Client       *clientv3.Client
 	Listener     net.Listener
 	Identity     string                      // host name and process ID
-	Options      []concurrency.SessionOption // TTL, safety margin, identity, logs and metrics
+	Options      []concurrency.SessionOption // TTL, identity, logs and metrics
 	QuietOptions []concurrency.SessionOption // the same without logs
 	STMOptions   []concurrency.STMOption     // logs and metrics
 }
@@ -82,7 +82,6 @@ func start(endpoints []string, listen string, run func(context.Context, Env) err
 	metrics := promlocks.Trace(prometheus.DefaultRegisterer, withoutID)
 	options := []concurrency.SessionOption{
 		concurrency.WithTTL(10),
-		concurrency.WithSafetyMargin(2 * time.Second), // for work to stop before another replica can begin
 		concurrency.WithIdentity(identity),
 		concurrency.WithTrace(metrics),
 	}
