@@ -80,13 +80,6 @@ var thousandItems = []struct {
 			}`,
 	}, `{"Email":"ada@example.com","Plan":"` + strings.Repeat("+", 1000) + "\"}\n"},
 
-	// All items are in the queue before the first is taken.
-	{"ExampleSTM_queue", map[string]string{
-		`go func()`: `func()`,
-		`for _, item := range []string{"first", "second"} {`: `for i := range 1000 { item := fmt.Sprint(i + 1)`,
-		`range 2`: `range 1000`,
-	}, countTo1000("%d\n")},
-
 	{"ExampleBarrier", map[string]string{
 		`workers.Go(`:              `for range 1000 { workers.Go(`,
 		`fmt.Println("preparing")`: `}; fmt.Println("preparing")`,

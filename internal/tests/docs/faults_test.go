@@ -38,7 +38,7 @@ func TestExamples_FaultyWrites(t *testing.T) {
 		{"ExampleLeaderStatus", "settings/", true},
 		{"ExampleNewSTM", "accounts/bob", false},
 		{"ExampleNewSTM_json", "users/", false},
-		{"ExampleSTM_queue", "queue/", false},
+		{"ExampleSTM_retry", "config/", false},
 	} {
 		t.Run(e.name+"/refused", func(t *testing.T) {
 			faults := writes.Below(e.prefix)
