@@ -56,7 +56,7 @@
 //
 // With -page, the results also replace what stands between these comments. Without the names of events,
 // that is an overview of the first load. With them, it is a table for each, of the failed calls and the locks
-// lost or left held under that load.
+// lost, left held or taken late under that load.
 //
 //	<!-- drill [EVENT...] -->
 //	<!-- end -->

@@ -41,18 +41,18 @@ func updatePage(path string, o options, rows []row) error {
 // printOverview writes one table with the main results of the first load, without the harmless events.
 func printOverview(out io.Writer, o options, rows []row) {
 	fmt.Fprintf(out, legend, o.length.Seconds(), timeout.Seconds(), ttl)
-	fmt.Fprintf(out, leftHeldLegend+"\n**%s**\n\n", grace.Seconds(), o.loads[0].title)
-	fmt.Fprintln(out, "| event | service uses | failed calls | p99 | locks lost | locks left held |\n|---|---|--:|--:|--:|--:|")
+	fmt.Fprintf(out, leftHeldLegend+takenLateLegend+"\n**%s**\n\n", grace.Seconds(), o.loads[0].title)
+	fmt.Fprintln(out, "| event | service uses | failed calls | p99 | locks lost | locks left held | taken late |\n|---|---|--:|--:|--:|--:|--:|")
 	shown := slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.event.harmless || r.load != o.loads[0] })
 	for i, r := range shown {
-		fmt.Fprintf(out, "| %s | %s | %d | %s | %d | %d |\n", eventTitle(shown, i), r.subject.title,
-			r.failedAcquisitions+r.failedWork, formatLatency(r.p99()), r.locksLost, r.leftHeld)
+		fmt.Fprintf(out, "| %s | %s | %d | %s | %d | %d | %d |\n", eventTitle(shown, i), r.subject.title,
+			r.failedAcquisitions+r.failedWork, formatLatency(r.p99()), r.locksLost, r.leftHeld, r.takenLate)
 	}
 	printFooter(out, rows)
 }
 
 // printSummary writes a table for each of the named events, with the failed calls and the locks that were
-// lost or left held under the first load.
+// lost, left held or taken late under the first load.
 func printSummary(out io.Writer, names []string, o options, rows []row) error {
 	for i, name := range names {
 		if i > 0 {
@@ -64,11 +64,10 @@ func printSummary(out io.Writer, names []string, o options, rows []row) error {
 			return fmt.Errorf("no results for the event %q", name)
 		}
 		first := ofEvent[0]
-		fmt.Fprintf(out, "| %s | failed calls of %d | locks lost while in use | locks still held %g s after the last call |\n",
-			first.event.title, len(first.latencies), grace.Seconds())
-		fmt.Fprintln(out, "|---|--:|--:|--:|")
+		fmt.Fprintf(out, "| %s | failed calls of %d | locks lost | locks left held | taken late |\n", first.event.title, len(first.latencies))
+		fmt.Fprintln(out, "|---|--:|--:|--:|--:|")
 		for _, r := range ofEvent {
-			fmt.Fprintf(out, "| %s | %d | %d | %d |\n", r.subject.title, r.failedAcquisitions+r.failedWork, r.locksLost, r.leftHeld)
+			fmt.Fprintf(out, "| %s | %d | %d | %d | %d |\n", r.subject.title, r.failedAcquisitions+r.failedWork, r.locksLost, r.leftHeld, r.takenLate)
 		}
 	}
 	return nil

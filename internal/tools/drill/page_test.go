@@ -38,17 +38,18 @@ func TestUpdatePage(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, foreign+`<!-- drill storm -->
 
-| A storm | failed calls of 3 | locks lost while in use | locks still held 3 s after the last call |
-|---|--:|--:|--:|
-| a hut | 2 | 0 | 1 |
-| a house | 0 | 0 | 0 |
+| A storm | failed calls of 3 | locks lost | locks left held | taken late |
+|---|--:|--:|--:|--:|
+| a hut | 2 | 0 | 1 | 4 |
+| a house | 0 | 0 | 0 | 0 |
 
 <!-- end -->
 `+foreign, page)
 
 	page, err = update("<!-- drill -->\nold\n<!-- end -->\n")
 	require.NoError(t, err)
-	require.Contains(t, page, "| A storm | a hut | 2 |")
+	require.Contains(t, page, "| locks left held | taken late |\n")
+	require.Regexp(t, `\| A storm \| a hut \| 2 \|.* \| 1 \| 4 \|\n`, page)
 	require.Equal(t, 1, strings.Count(page, "a hut"), "only the first load")
 
 	for broken, want := range map[string]string{
