@@ -12,6 +12,7 @@ import (
 	"example.com/etcd/concurrency/concurrencytest"
 )
 
+// doWithPermit nests two calls as locks.md describes.
 func doWithPermit(ctx context.Context, locks *concurrency.Locks, order string,
 	work func(context.Context, *concurrency.Held) error,
 ) error {

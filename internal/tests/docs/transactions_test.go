@@ -60,8 +60,8 @@ func book(stm concurrency.STM, customer, id string) error {
 	return nil
 }
 
+// giveWay is a short transaction that waits for a long one, as transactions.md describes.
 func giveWay(client *clientv3.Client) (err error) {
-	// recipe
 	begin, end := "locks/sum/", clientv3.GetPrefixRangeEnd("locks/sum/")
 	_, err = concurrency.NewSTM(client, func(stm concurrency.STM) error {
 		if len(stm.Range(begin, end)) > 0 {
@@ -69,7 +69,6 @@ func giveWay(client *clientv3.Client) (err error) {
 		}
 		return increment(stm)
 	}, concurrency.WithPrefetchRange(begin, end)) // saves a request
-	// end
 	return err
 }
 
