@@ -21,23 +21,16 @@ func readFile(t *testing.T, path string) string {
 // goBlock matches the Go code of a page, and the output that the page shows for it.
 var goBlock = regexp.MustCompile("(?ms)^```go\n(.*?)^```\n(?:\nIt prints\n\n((?:    .*?\n)+))?")
 
-// blockWith returns the block of Go code that contains the text, on a page of docs/.
-func blockWith(t *testing.T, page, text string) string {
-	t.Helper()
-	for _, block := range goBlock.FindAllStringSubmatch(readFile(t, "docs/"+page), -1) {
-		if strings.Contains(block[1], text) {
-			return block[1]
-		}
-	}
-	t.Fatalf("%s has no Go code with\n%s", page, text)
-	return ""
-}
-
 // requireOnPage requires that a page of docs/ shows the code.
 func requireOnPage(t *testing.T, page, code string) {
 	t.Helper()
 	require.NotEmpty(t, code)
-	blockWith(t, page, code)
+	for _, block := range goBlock.FindAllStringSubmatch(readFile(t, "docs/"+page), -1) {
+		if strings.Contains(block[1], code) {
+			return
+		}
+	}
+	t.Fatalf("%s has no Go code with\n%s", page, code)
 }
 
 // outdent returns statements of a function as the pages show them.

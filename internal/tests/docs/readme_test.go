@@ -36,7 +36,7 @@ func programs(page string) [][]string {
 }
 
 // TestPrograms pastes each program of README.md and docs/ into a new module. A program has to end by itself, without an
-// error, and print what the page shows. A program that is a test has to pass. A block without a package clause is added to
+// error, and print what the page shows. A block without a package clause is added to
 // the end of the page's first program.
 func TestPrograms(t *testing.T) {
 	pages, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
@@ -63,12 +63,8 @@ func TestPrograms(t *testing.T) {
 	}
 }
 
-// try runs a program, or a test, in a module of its own.
+// try runs a program in a module of its own.
 func try(t *testing.T, text, prints string) {
-	if strings.Contains(text, "func Test") {
-		run(t, newModule(t, "main_test.go", text), "go", "test", "-mod=mod", ".")
-		return
-	}
 	require.NotEmpty(t, prints, "the page does not say what this prints:\n%s", text)
 	dir := newModule(t, "main.go", text)
 	run(t, dir, "go", "vet", "-mod=mod", ".")
