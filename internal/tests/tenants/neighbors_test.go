@@ -254,3 +254,32 @@ func TestNeighbors_HelpWithAReleaseIsNoLoss(t *testing.T) {
 		require.NoError(t, first.Wait(t))
 	})
 }
+
+func TestNeighbors_ThrottledAuditEndsWithItsHolder(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		var active atomic.Bool
+		var requests atomic.Int64
+		s := troubled(b, "shared", func(ctx context.Context, tenant string, isJoin bool, send func() error) error {
+			if tenant == "red" {
+				requests.Add(1)
+			}
+			return throttle("red", &active)(ctx, tenant, isJoin, send)
+		})
+		s.Client().Username = "shop"
+		red := newSession(t, s.Client())
+		for tenant, s := range map[string]*concurrency.Session{"blue": s, "red": red} {
+			m := concurrency.NewMutex(s, name)
+			require.NoError(t, m.Lock(as(tenant)))
+			require.NoError(t, m.Ctx().Err())
+		}
+		active.Store(true)
+		time.Sleep(2 * time.Minute)
+		require.NoError(t, red.Close())
+		time.Sleep(2 * time.Minute)
+
+		requests.Store(0)
+		time.Sleep(time.Minute)
+		require.Zero(t, requests.Load())
+	})
+}

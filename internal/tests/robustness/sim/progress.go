@@ -174,13 +174,13 @@ func checkProgress(r *workload.Run, ctx context.Context, rnd *rand.Rand) string 
 
 // possibleTurns returns how often the lock can change hands in a window. Each time takes a round trip.
 // Where crowds of readers are in the queue it takes three, because the next one reads and watches again.
-// A call with metadata of its own needs one more, because it can't rely on the join of another call.
+// A call that may not share needs one more, because it can't rely on the join of another call.
 func (p Plan) possibleTurns() int {
 	handOver := p.Trip
 	if slices.ContainsFunc(p.Demands, func(d workload.Demand) bool { return slices.Contains(d.Kinds, "r") }) {
 		handOver *= 3
 	}
-	if slices.ContainsFunc(p.Demands, func(d workload.Demand) bool { return d.Metadata }) {
+	if p.Seen() || slices.ContainsFunc(p.Demands, func(d workload.Demand) bool { return d.Metadata }) {
 		handOver += p.Trip
 	}
 	return int(p.Window / (p.Demands[0].Hold + handOver))

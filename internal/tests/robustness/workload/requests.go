@@ -51,7 +51,7 @@ func (r *Requests) countTrouble(txn *pb.TxnRequest, err error) {
 }
 
 func (r *Requests) count(txn *pb.TxnRequest, s Setup) {
-	if s.seen() && slices.ContainsFunc(written(txn), func(key string) bool { return strings.HasPrefix(key, queues) }) {
+	if s.Seen() && slices.ContainsFunc(written(txn), func(key string) bool { return strings.HasPrefix(key, queues) }) {
 		r.Unshared++
 	}
 	if n := batched(txn); n > 0 {

@@ -21,8 +21,8 @@ type Setup struct {
 	Intercepted    bool // the dial options are not passive; only for hosts with one server
 }
 
-// seen reports whether the programs could tell their calls apart, so that these may share nothing.
-func (s Setup) seen() bool { return s.WrappedKV || s.WrappedWatcher || s.Intercepted }
+// Seen reports whether the programs could tell their calls apart, so that these may share nothing.
+func (s Setup) Seen() bool { return s.WrappedKV || s.WrappedWatcher || s.Intercepted }
 
 // The wrappers of a program, which change nothing.
 type (
