@@ -101,7 +101,7 @@ func TestGuard_OfAZeroHandleIsFalse(t *testing.T) {
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		for _, guard := range append(new(concurrency.MultiMutex).IsOwner(),
 			new(concurrency.Mutex).IsOwner(), new(concurrency.Election).IsLeader(), new(concurrency.RWMutex).IsOwner(),
-			new(concurrency.Semaphore).IsOwner(), new(concurrency.Held).IsOwner(),
+			new(concurrency.Semaphore).IsOwner(), new(concurrency.LocalMutex).IsOwner(), new(concurrency.Held).IsOwner(),
 		) {
 			require.False(t, l.isTrue(t, guard))
 			requireFalseEverywhere(t, l.outside, guard)

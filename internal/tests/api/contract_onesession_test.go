@@ -68,3 +68,33 @@ func TestOneSession_WaitEndsWithItsContextOrSession(t *testing.T) {
 		require.ErrorIs(t, err, concurrency.ErrSessionExpired)
 	})
 }
+
+func TestOneSession_ReleaseWithinTheWorkEndsItsTurn(t *testing.T) {
+	eachOnOneSession(t, func(t *testing.T, _ *lockTest, open func() holder) {
+		h := open()
+		_ = h.during(t.Context(), func(context.Context) error { // which reports the release
+			require.NoError(t, h.giveBack(t.Context()))
+			next := etcdtest.Go(func() error { return open().during(t.Context(), func(context.Context) error { return nil }) })
+			require.NoError(t, next.Wait(t))
+			return nil
+		})
+	})
+}
+
+func TestOneSession_LostDoIsFinishedWhenItStopsBlocking(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		trace := &record{}
+		m := concurrency.NewMutex(session(t, l.client, trace.option()), l.name)
+		err := m.Do(t.Context(), func(ctx context.Context) error {
+			l.delete(t, m.Key())
+			<-ctx.Done()
+			etcdtest.Settle()
+			require.Empty(t, trace.of("Finished"))
+			return nil
+		})
+		require.ErrorIs(t, err, concurrency.ErrKeyDeleted)
+		etcdtest.Settle()
+		trace.one(t, "Finished")
+	})
+}

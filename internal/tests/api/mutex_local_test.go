@@ -535,7 +535,6 @@ func TestLocalMutexMisuse(t *testing.T) {
 	for _, call := range []func(){
 		func() { _ = zero.Unlock(t.Context()) },
 		func() { zero.Ctx() },
-		func() { zero.IsOwner() },
 		func() { zero.Key() },
 		func() { zero.Rev() },
 		func() { zero.Seq() },

@@ -2,9 +2,11 @@ package api_test
 
 import (
 	"context"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"example.com/etcd/concurrency"
@@ -61,5 +63,26 @@ func TestMutex_UnlockWithdrawsNoOtherCall(t *testing.T) {
 		require.NoError(t, rival.Unlock(t.Context()))
 		require.NoError(t, other.Wait(t))
 		require.NoError(t, do.Wait(t))
+	})
+}
+
+// The first goroutine to wake up unlocks at once, while the others are about to succeed.
+func TestMutex_UnlockOfAHolderWithdrawsNobody(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		rival := concurrency.NewMutex(session(t, l.outside), l.name)
+		for range 25 {
+			require.NoError(t, rival.Lock(t.Context()))
+			var all sync.WaitGroup
+			for range 4 {
+				all.Go(func() {
+					assert.NoError(t, l.mutex.Lock(t.Context()))
+					_ = l.mutex.Unlock(t.Context()) // another goroutine may have been quicker
+				})
+			}
+			time.Sleep(time.Second)
+			require.NoError(t, rival.Unlock(t.Context()))
+			all.Wait()
+		}
 	})
 }
