@@ -319,7 +319,6 @@ func (l loop) supervise(ctx context.Context, client *clientv3.Client, name strin
 	return ctx.Err()
 }
 
-// stopWhenReplaced is the recipe of docs/migration.md.
 func stopWhenReplaced(ctx context.Context, client *clientv3.Client, election, value string, stop context.CancelFunc) {
 	defer stop()
 	for leader, err := range concurrency.LeadersOf(ctx, client, election) {
