@@ -30,7 +30,7 @@ scripts/dependencies.sh . adapters
 sleepers=$(grep -rl --exclude-dir=.build --exclude-dir=bench --include='*_test.go' --exclude='example*' 'time\.Sleep' .) ||
 	{ echo "the search for time.Sleep has failed"; false; }
 for file in $sleepers; do
-	grep -qE 'synctest|concurrencytest|[vV]irtual|[bB]ubble|eachLock|writes\.Run|runService|\*scene|^package compat' "$file" ||
+	grep -qE 'synctest|concurrencytest|[vV]irtual|[bB]ubble|eachLock|writes\.Run|runService|\*tenant|\*scene|^package compat' "$file" ||
 		{ echo "$file: time.Sleep in real time; wait for a state"; false; }
 done
 

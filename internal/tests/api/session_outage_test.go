@@ -23,7 +23,7 @@ import (
 // warningsOf gives the client a logger, and returns what the library writes to it.
 func warningsOf(c *clientv3.Client) func() []observer.LoggedEntry {
 	core, logs := observer.New(zap.WarnLevel)
-	c.WithLogger(zap.New(core))
+	c.WithLogger(zap.New(core)) //nolint:staticcheck // a client in virtual time has no Config
 	return func() []observer.LoggedEntry { return logs.FilterMessageSnippet("concurrency: ").All() }
 }
 
