@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"context"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -68,7 +69,8 @@ func TestLocks_BatchBehindProxy(t *testing.T) {
 
 func TestLocks_BatchWithDeniedNames(t *testing.T) {
 	t.Parallel()
-	lockMany(t, restrictedClient(t, authServer(t), "orders/"), "orders", "orders", "denied")
+	// A batch with a denied name fails, and its calls go alone. So such names are rare, or no token would show a batch.
+	lockMany(t, restrictedClient(t, authServer(t), "orders/"), append(slices.Repeat([]string{"orders"}, 49), "denied")...)
 }
 
 func TestLocks_BatchWithLowLimit(t *testing.T) {
