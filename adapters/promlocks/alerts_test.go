@@ -215,7 +215,7 @@ func TestAlerts(t *testing.T) {
 			start: func(f *fleet) {
 				r := f.replica()
 				f.after(0, func() { f.lead(r, "leader", time.Hour) })
-				f.every(31*time.Second, func() { r.network.Stall(6 * time.Second) })
+				f.every(31*time.Second, func() { r.network.Stall(5 * time.Second) })
 			},
 			firing: []string{"LockRenewalsFailing"},
 		},
