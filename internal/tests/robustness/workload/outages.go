@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/lease"
 	"example.com/etcd/concurrency/internal/rawclient"
 	"example.com/etcd/concurrency/internal/tests/robustness/history"
 )
@@ -37,6 +38,9 @@ func (w *worker) checkOpening(c call, r history.Call, err error) {
 		bound := c.due + time.Second
 		if w.longestFaultless(recent) < recent.Length() {
 			bound += c.due
+			if w.Plan.WrappedLease { // nothing hedges, and each attempt is twice as long as the one before
+				bound += min(during.Length()/2, lease.MaxFailoverTimeout)
+			}
 		}
 		w.judgeWait(c, during, w.longestFaultless(during), bound)
 	})
