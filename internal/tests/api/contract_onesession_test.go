@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -96,5 +97,37 @@ func TestOneSession_LostDoIsFinishedWhenItStopsBlocking(t *testing.T) {
 		require.ErrorIs(t, err, concurrency.ErrKeyDeleted)
 		etcdtest.Settle()
 		trace.one(t, "Finished")
+	})
+}
+
+func TestOneSession_RepeatedReleaseLeavesTheNextDoItsTurn(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		ctx, cancel := context.WithCancel(t.Context())
+		require.ErrorIs(t, l.mutex.Do(ctx, func(context.Context) error {
+			l.network.Stall(3 * time.Second)
+			cancel()
+			return nil
+		}), concurrency.ErrNotReleased)
+		time.Sleep(10 * time.Second)
+		rival := l.held(t)
+
+		var inside atomic.Int64
+		do := func(m *concurrency.Mutex) *etcdtest.Call {
+			defer time.Sleep(time.Second)
+			return etcdtest.Go(func() error {
+				return m.Do(t.Context(), func(context.Context) error {
+					defer inside.Add(-1)
+					assert.EqualValues(t, 1, inside.Add(1))
+					time.Sleep(time.Second)
+					return nil
+				})
+			})
+		}
+		first, second := do(l.mutex), do(l.handle())
+		require.NoError(t, l.mutex.Unlock(t.Context()))
+		require.NoError(t, rival.Unlock(t.Context()))
+		require.NoError(t, first.Wait(t))
+		require.NoError(t, second.Wait(t))
 	})
 }

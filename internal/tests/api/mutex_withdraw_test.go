@@ -3,6 +3,7 @@ package api_test
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -74,15 +75,36 @@ func TestMutex_UnlockOfAHolderWithdrawsNobody(t *testing.T) {
 		for range 25 {
 			require.NoError(t, rival.Lock(t.Context()))
 			var all sync.WaitGroup
+			var unlocked atomic.Bool
 			for range 4 {
 				all.Go(func() {
 					assert.NoError(t, l.mutex.Lock(t.Context()))
-					_ = l.mutex.Unlock(t.Context()) // another goroutine may have been quicker
+					if first := !unlocked.Swap(true); first { // a later Unlock may find the lock released, and so withdraw
+						assert.NoError(t, l.mutex.Unlock(t.Context()))
+					}
 				})
 			}
 			time.Sleep(time.Second)
 			require.NoError(t, rival.Unlock(t.Context()))
 			all.Wait()
+			_ = l.mutex.Unlock(t.Context()) // the others may have acquired the lock again
 		}
+	})
+}
+
+func TestMutex_UnlockWithdrawsALockBehindAResumedWriter(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		l.name = prefix(t) // all servers in virtual time grant the same lease IDs
+		writer := l.rw()
+		require.NoError(t, writer.Lock(t.Context()))
+		key, rev := writer.Key(), writer.Rev()
+		l.session.Orphan()
+
+		m := concurrency.ResumeMutex(session(t, l.outside, concurrency.WithLease(l.session.Lease())), l.name, key, rev)
+		waiter := startBlocked(t, t.Context(), m.Lock)
+		time.Sleep(time.Second)
+		require.NoError(t, m.Unlock(t.Context()))
+		require.ErrorIs(t, waiter.Wait(t), concurrency.ErrSessionExpired)
 	})
 }
