@@ -1,6 +1,7 @@
 package api_test
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -109,5 +110,25 @@ func TestSearch_FindsAnInheritedKeyAfterARefusedRead(t *testing.T) {
 		startBlocked(t, t.Context(), heir.Lock)
 		s.Sleep(searchTime)
 		require.False(t, l.exists(t, inherited))
+	})
+}
+
+// The search that a Mutex has planned leaves the Mutex's key alone, so the MultiMutex must not rely on it.
+func TestSearch_OfAMultiMutexFindsTheKeyOfAMutex(t *testing.T) {
+	runSearch(t, func(t *testing.T, s *service, l *lockTest) {
+		l.name = prefix(t) // all servers in virtual time grant the same lease IDs
+		leave := s.crowdUnder(l.name + "/crowd")
+		short, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.Error(t, l.handle().Lock(short))
+		s.Sleep(time.Second)
+		leave()
+
+		key := fmt.Sprintf("%s/%x", l.name, l.session.Lease())
+		l.put(t, key, l.session.Lease()) // as a repeated join or a restore would
+		s.crowdUnder(l.name + "/crowd")
+		startBlocked(t, t.Context(), concurrency.NewMultiMutex(l.session, l.name, "other").Lock)
+		s.Sleep(time.Minute)
+		require.False(t, l.exists(t, key))
 	})
 }

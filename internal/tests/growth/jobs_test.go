@@ -111,6 +111,10 @@ var jobs = map[string]func(j *job){
 	"MultiMutex/queue": func(j *job) {
 		j.each(func(i int) error { return concurrency.NewMultiMutex(j.session, nameOf(0), nameOf(i+1)).Do(j.ctx, hold) })
 	},
+	"MultiMutex/waiters": func(j *job) {
+		j.block(j.n + 1)
+		j.each(func(i int) error { return concurrency.NewMultiMutex(j.session, nameOf(0), nameOf(i+1)).Lock(j.ctx) })
+	},
 	"Locks/holders": func(j *job) { j.each(func(i int) error { return j.do(nameOf(i)) }) },
 	"Locks/waiters": func(j *job) {
 		j.block(j.n)
