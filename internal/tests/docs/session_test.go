@@ -15,7 +15,8 @@ import (
 func openSession(ctx context.Context, client *clientv3.Client) (*concurrency.Session, error) {
 	parent, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, cancel)
-	session, err := concurrency.NewSession(client, concurrency.WithTTL(30), concurrency.WithContext(parent))
+	ttl, margin := concurrency.WithTTL(30), concurrency.WithSafetyMargin(5*time.Second)
+	session, err := concurrency.NewSession(client, ttl, margin, concurrency.WithContext(parent))
 	if inTime := stop(); !inTime {
 		return nil, ctx.Err() // a session that has just been opened has ended with parent
 	}
