@@ -42,10 +42,6 @@ if [ "${BASE:-}" ]; then
 	old=$(sed -n 's/^module //p' "$tree/go.mod") # differs before make rename
 	find "$tree" -name '*.go' -exec sed -i.orig "s,\"$old\([\"/]\),\"$(go list -m)\1," {} +
 	tar -cf - go.mod go.sum internal/etcdtest $module | tar -xf - -C "$tree"
-	grep -q '^func NewLocks' "$tree"/*.go || rm -f "$tree/$module/locks_test.go"
-	grep -q '^func WithStatus' "$tree"/*.go || rm -f "$tree/$module"/fleet*_test.go
-	[ -d "$tree/failover" ] || rm -f "$tree/$module/fleet_service_test.go"
-	grep -qs '^func Own' "$tree"/internal/rawclient/*.go || rm -f "$tree/internal/etcdtest/fault/intercept.go"
 	build "$tree" base
 fi
 build . results

@@ -13,8 +13,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
-	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/rawclient"
 )
 
 var (
@@ -82,7 +82,7 @@ func (c cluster) route(b *testing.B, target string) string {
 
 func (c cluster) client(b *testing.B, opts ...grpc.DialOption) *clientv3.Client {
 	config := etcdtest.ClientConfig()
-	config.DialOptions = concurrency.Passive(opts...)
+	config.DialOptions = rawclient.Own(opts...)
 	config.Username, config.Password = c.user, c.password
 	for _, endpoint := range c.admin.Endpoints() {
 		config.Endpoints = append(config.Endpoints, c.route(b, endpoint))

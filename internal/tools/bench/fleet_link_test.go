@@ -9,7 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/rawclient"
 )
 
 // A link is a client's connection to etcd. It counts and disconnects on the client's side, because
@@ -24,7 +24,7 @@ type link struct {
 }
 
 func (l *link) dialOptions() []grpc.DialOption {
-	return concurrency.Passive(
+	return rawclient.Own(
 		grpc.WithContextDialer(l.dial),
 		grpc.WithChainUnaryInterceptor(l.request),
 		grpc.WithChainStreamInterceptor(l.stream),
