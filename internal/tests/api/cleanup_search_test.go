@@ -132,3 +132,20 @@ func TestSearch_OfAMultiMutexFindsTheKeyOfAMutex(t *testing.T) {
 		require.False(t, l.exists(t, key))
 	})
 }
+
+func TestSearch_CostsTheUnlockOfAMultiMutexNoRequest(t *testing.T) {
+	runSearch(t, func(t *testing.T, s *service, l *lockTest) {
+		first, second := prefix(t)+"/first", prefix(t)+"/second"
+		leave := s.crowdUnder(second + "/crowd")
+		m := concurrency.NewMultiMutex(l.session, first, second)
+		waiter := startBlocked(t, t.Context(), m.Lock)
+		s.Sleep(searchTime)
+		leave()
+		require.NoError(t, waiter.Wait(t))
+
+		l.faults.Reset()
+		require.NoError(t, m.Unlock(t.Context()))
+		s.Sleep(time.Second)
+		require.Equal(t, 1, l.faults.Count(fault.Txn))
+	})
+}
