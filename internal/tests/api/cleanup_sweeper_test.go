@@ -249,3 +249,19 @@ func TestSweeper_FindsALateJoinAfterAnOvertakenRead(t *testing.T) {
 		require.Empty(t, l.sessionKeys(t))
 	})
 }
+
+// Behind a wrapper, the reads of a key are far apart, but only after one that has shown whether the key exists.
+func TestSweeper_SoonRepeatsAReadThatHasTimedOut(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		l.client.KV = struct{ clientv3.KV }{l.client.KV}
+		reads := l.faults.HoldAll(fault.Get)
+		l.loseJoins(t, l.name)
+		l.landJoin(t, l.name)
+		time.Sleep(25 * time.Second) // two reads time out
+
+		reads.Open()
+		time.Sleep(15 * time.Second)
+		require.Empty(t, l.sessionKeys(t))
+	})
+}
