@@ -16,7 +16,7 @@ func TestSweeper_LooksForALateJoinAfterManyFinishedKeys(t *testing.T) {
 	readOnce := func(key string, b backoff) *recheck {
 		r := &recheck{participant: p, key: key, backoff: b}
 		s.rechecks[r.id()] = r
-		s.planNextRead(r, true)
+		s.planNextRead(r, nil)
 		return r
 	}
 

@@ -265,3 +265,17 @@ func TestSweeper_SoonRepeatsAReadThatHasTimedOut(t *testing.T) {
 		require.Empty(t, l.sessionKeys(t))
 	})
 }
+
+func TestSweeper_ForgetsACallerThatIsThrottledForGood(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		l.client.KV = struct{ clientv3.KV }{l.client.KV}
+		l.faults.HoldAll(fault.Get)
+		l.loseJoins(t, l.name)
+		time.Sleep(time.Hour)
+
+		reads := l.faults.Count(fault.Get)
+		time.Sleep(time.Hour)
+		require.Equal(t, reads, l.faults.Count(fault.Get))
+	})
+}
