@@ -279,3 +279,24 @@ func TestSweeper_ForgetsACallerThatIsThrottledForGood(t *testing.T) {
 		require.Equal(t, reads, l.faults.Count(fault.Get))
 	})
 }
+
+func TestSweeper_FindsAVeryLateJoinAfterReadsHaveTimedOut(t *testing.T) {
+	t.Parallel()
+	virtualLockTest(t, func(t *testing.T, l *lockTest) {
+		l.client.KV = struct{ clientv3.KV }{l.client.KV}
+		reads := l.faults.HoldAll(fault.Get)
+		l.loseJoins(t, l.name)
+		time.Sleep(21 * time.Second)
+		reads.Open()
+
+		time.Sleep(5*time.Minute - 21*time.Second) // until shortly before a read
+		reads = l.faults.HoldAll(fault.Get)
+		time.Sleep(time.Minute)
+		reads.Open()
+
+		time.Sleep(9 * time.Minute)
+		l.landJoin(t, l.name)
+		time.Sleep(time.Hour)
+		require.Empty(t, l.sessionKeys(t))
+	})
+}
