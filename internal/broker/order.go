@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"cmp"
 	"slices"
 
 	"example.com/etcd/concurrency/internal/lock"
@@ -18,7 +17,7 @@ import (
 //     only once to each call, and not to the advantage of the kind that has just had its turn.
 //
 // A call that may not share can't take over a place. If each new one went to the oldest call, none would reach the head of the
-// queue. So after a place was wasted, such a call may also be overtaken by one that has time to wait.
+// queue. So after a place was wasted, such a call may also be overtaken by the one that can wait longest.
 
 // overloadFailures is how many calls for a name have to fail before it counts as overloaded.
 const overloadFailures = 8
@@ -29,8 +28,8 @@ func (s *scheduler) next() *call {
 	if oldest == nil {
 		return nil
 	}
-	if oldest.caller != nil && s.wasted && s.failures >= overloadFailures {
-		return cmp.Or(s.backlog.oldestWithTime(oldest.Rule), oldest)
+	if oldest.caller != nil && s.wasted && s.failures >= overloadFailures && oldest.shortOfTime() {
+		return s.backlog.mostPatient(oldest.Rule)
 	}
 	if oldest.overtaken {
 		return oldest
