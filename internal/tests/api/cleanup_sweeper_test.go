@@ -250,13 +250,19 @@ func TestSweeper_FindsALateJoinAfterAnOvertakenRead(t *testing.T) {
 	})
 }
 
+// loseJoinOfThrottledCaller loses a join behind a wrapper, and holds all reads until the gate is opened.
+func (l *lockTest) loseJoinOfThrottledCaller(t *testing.T) *fault.Gate {
+	l.client.KV = struct{ clientv3.KV }{l.client.KV}
+	reads := l.faults.HoldAll(fault.Get)
+	l.loseJoins(t, l.name)
+	return reads
+}
+
 // Behind a wrapper, the reads of a key are far apart, but only after one that has shown whether the key exists.
 func TestSweeper_SoonRepeatsAReadThatHasTimedOut(t *testing.T) {
 	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
-		l.client.KV = struct{ clientv3.KV }{l.client.KV}
-		reads := l.faults.HoldAll(fault.Get)
-		l.loseJoins(t, l.name)
+		reads := l.loseJoinOfThrottledCaller(t)
 		l.landJoin(t, l.name)
 		time.Sleep(25 * time.Second) // two reads time out
 
@@ -269,9 +275,7 @@ func TestSweeper_SoonRepeatsAReadThatHasTimedOut(t *testing.T) {
 func TestSweeper_ForgetsACallerThatIsThrottledForGood(t *testing.T) {
 	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
-		l.client.KV = struct{ clientv3.KV }{l.client.KV}
-		l.faults.HoldAll(fault.Get)
-		l.loseJoins(t, l.name)
+		l.loseJoinOfThrottledCaller(t)
 		time.Sleep(time.Hour)
 
 		reads := l.faults.Count(fault.Get)
@@ -283,9 +287,7 @@ func TestSweeper_ForgetsACallerThatIsThrottledForGood(t *testing.T) {
 func TestSweeper_FindsAVeryLateJoinAfterReadsHaveTimedOut(t *testing.T) {
 	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
-		l.client.KV = struct{ clientv3.KV }{l.client.KV}
-		reads := l.faults.HoldAll(fault.Get)
-		l.loseJoins(t, l.name)
+		reads := l.loseJoinOfThrottledCaller(t)
 		time.Sleep(21 * time.Second)
 		reads.Open()
 

@@ -16,9 +16,9 @@ const (
 	// landing is how long after a call a key may appear and still be checked. The session looks for later ones at
 	// ever longer intervals.
 	landing = 2 * time.Second
-	// pacedFor is how much later a session may look for the key of a late join if its reads have been slow. See pace in
+	// PacedFor is how much later a session may look for the key of a late join if its reads have been slow. See pace in
 	// internal/lock. The history doesn't show those reads, so every session gets this allowance.
-	pacedFor = 10 * time.Second
+	PacedFor = 10 * time.Second
 )
 
 type span struct{ from, to time.Duration }
@@ -66,7 +66,7 @@ func checkStrays(h History, tally Tally) (found []Violation) {
 		// If the key was held, only its event was late, and not its join.
 		due := max(idle, life.Created)
 		if life.Created > idle && !held[Ticket{life.Name, life.Token}] {
-			due += pacedFor
+			due += PacedFor
 		}
 
 		alive := span{due, due} // as far as the calls of the session show
