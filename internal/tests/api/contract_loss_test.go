@@ -32,19 +32,15 @@ func TestHold_DoKeepsItsLock(t *testing.T) {
 	})
 }
 
-// Unlike an Unlock, a Resign ends the leadership for all handles of the session.
-func TestHold_ResignEndsTheLeadOfAnotherHandle(t *testing.T) {
+func TestHold_ResignLeavesWorkItsLock(t *testing.T) {
 	t.Parallel()
-	electionKind.run(t, func(t *testing.T, l *lockTest, h holder) {
-		lead := startBlocked(t, t.Context(), func(ctx context.Context) error {
-			return h.during(ctx, func(ctx context.Context) error {
-				<-ctx.Done()
-				return nil
-			})
-		})
-		takeRepeatedly(t, leadershipOf(l.session, l.name), 1)
+	eachLock(t, []lockKind{mutexKind, localMutexKind, electionKind}, func(t *testing.T, l *lockTest, h holder) {
+		require.NoError(t, h.during(t.Context(), func(ctx context.Context) error {
+			takeRepeatedly(t, leadershipOf(l.session, l.name), 1)
+			require.True(t, l.isTrue(t, h.owns()))
+			return ctx.Err()
+		}))
 		require.Empty(t, l.sessionKeys(t))
-		require.Error(t, promptly(t, lead))
 	})
 }
 

@@ -51,7 +51,6 @@ type acquisition struct {
 	handles *handles
 	beside  string // what it shares with the first
 	delay   time.Duration
-	held    context.Context // of its work; guarded by the mutex of the draw
 }
 
 // A draw is what one seed plays.
@@ -122,9 +121,9 @@ func (d *draw) take(a *acquisition, inner []*acquisition) {
 	defer cancel()
 	giveUp := time.AfterFunc(patience, cancel)
 
-	_ = a.do(ctx, a.handles, func(held context.Context) error { // a failure excludes too
+	_ = a.do(ctx, a.handles, func(context.Context) error { // a failure excludes too
 		giveUp.Stop()
-		defer d.enter(held, a)()
+		defer d.enter(a)()
 		if len(inner) > 0 {
 			d.take(inner[0], inner[1:])
 			inner = nil
@@ -137,15 +136,10 @@ func (d *draw) take(a *acquisition, inner []*acquisition) {
 	}
 }
 
-func (d *draw) enter(held context.Context, a *acquisition) (leave func()) {
+func (d *draw) enter(a *acquisition) (leave func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.won, a.held = true, held
-
-	// By upstream's rule, the Resign of a Campaign deletes the session's key. Work under that key is canceled first.
-	if slices.ContainsFunc(d.all, func(other *acquisition) bool { return other.name == "Election.Campaign" }) {
-		d.holders = slices.DeleteFunc(d.holders, func(h *acquisition) bool { return h.mode == bySessionKey && h.held.Err() != nil })
-	}
+	d.won = true
 	for _, holder := range d.holders {
 		assert.True(d.t, mayShare(a, holder), "%s holds beside %s; %v", a.name, holder.name, d)
 	}
