@@ -149,11 +149,17 @@ func (d *draw) enter(a *acquisition) (leave func()) {
 	return func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		d.holders = slices.DeleteFunc(d.holders, func(holder *acquisition) bool {
-			// By upstream's rule, the first release is for the whole session.
-			return holder == a || a.mode == forSession && holder.mode == forSession
-		})
+		d.holders = slices.DeleteFunc(d.holders, func(holder *acquisition) bool { return holder == a || releasedTogether(a, holder) })
 	}
+}
+
+// releasedTogether is upstream's rule for two holders: the first release is for all calls of Lock and Campaign of the session,
+// and for whatever holds by the same handle as one of them.
+func releasedTogether(a, b *acquisition) bool {
+	if b.mode == forSession {
+		a, b = b, a
+	}
+	return a.mode == forSession && (b.mode == forSession || a.handles == b.handles && a.receiver() == b.receiver())
 }
 
 func mayShare(a, b *acquisition) bool {

@@ -2,6 +2,7 @@ package exclusion
 
 import (
 	"context"
+	"strings"
 	"sync"
 
 	"example.com/etcd/concurrency"
@@ -48,6 +49,12 @@ type way struct {
 	name string
 	mode mode
 	do   func(ctx context.Context, h *handles, work job) error
+}
+
+// receiver returns the type whose method the way calls.
+func (w way) receiver() string {
+	receiver, _, _ := strings.Cut(w.name, ".")
+	return receiver
 }
 
 type job = func(context.Context) error
