@@ -65,7 +65,7 @@ func TestLossWatcher_ContextsEndBeforeTheDeletion(t *testing.T) {
 		work, end := owned.ForWork(t.Context())
 		defer end(ErrLockReleased)
 
-		_, v := s.dropRef(first.hold.ref)
+		_, v := s.dropRef(first.hold.ref, false)
 		require.True(t, isDone(work))
 		require.True(t, isDone(owned))
 		require.Equal(t, mustDelete, v)

@@ -44,6 +44,19 @@ func TestHold_ResignLeavesWorkItsLock(t *testing.T) {
 	})
 }
 
+func TestHold_ResignInsideLeadEndsTheTerm(t *testing.T) {
+	t.Parallel()
+	electionKind.run(t, func(t *testing.T, l *lockTest, h holder) {
+		err := h.during(t.Context(), func(ctx context.Context) error {
+			require.NoError(t, leadershipOf(l.session, l.name).take(ctx)) // and dropped
+			require.NoError(t, h.giveBack(t.Context()))
+			require.Empty(t, l.sessionKeys(t))
+			return nil
+		})
+		require.ErrorIs(t, err, h.released)
+	})
+}
+
 func TestHold_UnlockInsideDoCountsOnce(t *testing.T) {
 	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {

@@ -153,8 +153,8 @@ func (d *draw) enter(a *acquisition) (leave func()) {
 	}
 }
 
-// releasedTogether is upstream's rule for two holders: the first release is for all calls of Lock and Campaign of the session,
-// and for whatever holds by the same handle as one of them.
+// releasedTogether reports whether the release of one holder ends the other. By upstream's rule, the first release is for all
+// calls of Lock and Campaign of the session. Those also succeed on a handle that is in Do or Lead, and a handle holds only once.
 func releasedTogether(a, b *acquisition) bool {
 	if b.mode == forSession {
 		a, b = b, a
