@@ -133,6 +133,26 @@ func TestLogins_GetNoSpareWhilePingsAreSlowToo(t *testing.T) {
 	})
 }
 
+func TestLogins_AreNotLostOnAMemberThatGetsBusy(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.clientWith(nil, withPassword(t, c))
+		time.Sleep(tokenLife)
+		c.forget()
+		c.setAll(queued)
+		time.AfterFunc(time.Second, func() {
+			c.members[0].set(func(kind string) (time.Duration, error) {
+				if kind == "probe" {
+					return 800 * time.Millisecond, nil
+				}
+				return queued(kind)
+			})
+		})
+
+		within(t, queueTime+2*time.Second, inspect(client))
+		require.Equal(t, 2, c.count("Authenticate"), "a login and its spare")
+	})
+}
+
 func TestLogins_RequestsShareThatOfAStreamAfterARestart(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
 		client := c.clientWith(nil, withPassword(t, c))
@@ -256,6 +276,25 @@ func TestLogins_LeaveAMemberThatFreezesMeanwhile(t *testing.T) {
 		bad.set(queued)
 		time.AfterFunc(5*time.Second, func() { bad.set(frozen) })
 		within(t, 10*time.Second, get(client))
+	})
+}
+
+// A single member stands for a proxy.
+func TestLogins_AreLostSoonAfterALateRollCall(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.clientWith(nil, withPassword(t, c), knowing(c.members[0]))
+		time.Sleep(tokenLife)
+
+		var pings atomic.Int64
+		freeze := time.Now().Add(10 * time.Second)
+		c.setAll(func(kind string) (time.Duration, error) {
+			late := time.Now().After(freeze)
+			if kind == "Authenticate" && !late || kind == "probe" && late && pings.Add(1)%3 == 0 {
+				return forever, nil
+			}
+			return 0, nil
+		})
+		within(t, 19*time.Second, inspect(client)) // the next roll call begins after 15.5 s
 	})
 }
 
