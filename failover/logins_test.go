@@ -139,16 +139,15 @@ func TestLogins_AreNotLostOnAMemberThatGetsBusy(t *testing.T) {
 		time.Sleep(tokenLife)
 		c.forget()
 		c.setAll(queued)
-		time.AfterFunc(time.Second, func() {
-			c.members[0].set(func(kind string) (time.Duration, error) {
-				if kind == "probe" {
-					return 800 * time.Millisecond, nil
-				}
-				return queued(kind)
-			})
+		began := time.Now()
+		c.members[0].set(func(kind string) (time.Duration, error) {
+			if kind == "probe" {
+				return min(time.Since(began)/2, 1800*time.Millisecond), nil
+			}
+			return queued(kind)
 		})
 
-		within(t, queueTime+2*time.Second, inspect(client))
+		within(t, queueTime+time.Second, inspect(client))
 		require.Equal(t, 2, c.count("Authenticate"), "a login and its spare")
 	})
 }
@@ -280,6 +279,23 @@ func TestLogins_LeaveAMemberThatFreezesMeanwhile(t *testing.T) {
 }
 
 // A single member stands for a proxy.
+func TestLogins_ThatAreLostInARowProlongNoRollCall(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, c *cluster) {
+		client := c.clientWith(nil, withPassword(t, c), knowing(c.members[0]))
+		time.Sleep(tokenLife)
+
+		var logins, pings atomic.Int64
+		c.setAll(func(kind string) (time.Duration, error) {
+			if kind == "Authenticate" && logins.Add(1) <= 6 || kind == "probe" && pings.Add(1)%3 == 0 {
+				return forever, nil
+			}
+			return 0, nil
+		})
+		within(t, 6*time.Second, inspect(client)) // pauses of 0.5, 1 and 2 s, and 0.5 s for each roll call
+	})
+}
+
+// A single member stands for a proxy.
 func TestLogins_AreLostSoonAfterALateRollCall(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, c *cluster) {
 		client := c.clientWith(nil, withPassword(t, c), knowing(c.members[0]))
@@ -294,7 +310,7 @@ func TestLogins_AreLostSoonAfterALateRollCall(t *testing.T) {
 			}
 			return 0, nil
 		})
-		within(t, 19*time.Second, inspect(client)) // the next roll call begins after 15.5 s
+		within(t, 18*time.Second, inspect(client)) // the next roll call begins after 15.5 s
 	})
 }
 

@@ -29,7 +29,7 @@ func TestRenewals_LogInAsSoonAsTheirStreamBreaks(t *testing.T) {
 	})
 }
 
-func TestRenewals_AreNotDueBecauseTheGrantHasWaitedOutAnOutage(t *testing.T) {
+func TestRenewals_AreNotDueBecauseTheGrantHasWaitedForALogin(t *testing.T) {
 	for _, outage := range []time.Duration{4 * time.Second, 8 * time.Second, 25 * time.Second} {
 		t.Run(outage.String(), func(t *testing.T) {
 			inVirtualTime(t, func(t *testing.T, c *cluster) {
@@ -71,23 +71,23 @@ func TestRenewals_OfAnAdoptedLeaseAreAwaitedAfterAnOutage(t *testing.T) {
 		require.NoError(t, err)
 		c.setAll(only(frozen, "LeaseKeepAlive"))
 
+		var session *concurrency.Session
 		var opening *etcdtest.Call
 		c.restartAll(func() {
 			etcdtest.Settle() // the client notices that its connections are gone
-			opening = etcdtest.Go(func() error {
-				_, err := concurrency.NewSession(client, concurrency.WithLease(lease.ID))
+			opening = etcdtest.Go(func() (err error) {
+				session, err = concurrency.NewSession(client, concurrency.WithLease(lease.ID))
 				return err
 			})
 			time.Sleep(18 * time.Second)
 		})
 		time.Sleep(3 * time.Second)
-		select {
-		case <-opening.Done():
-			t.Fatalf("NewSession has returned %v before a renewal, with less time left than it has waited", opening.Err())
-		default:
-		}
+		etcdtest.RequireBlocked(t, opening) // the lease has less time left than NewSession has waited
 
 		c.setAll(nil)
 		require.NoError(t, opening.Wait(t))
+		defer session.Close()
+		time.Sleep(time.Minute)
+		require.NoError(t, session.Ctx().Err())
 	})
 }
