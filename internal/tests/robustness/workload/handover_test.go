@@ -63,17 +63,19 @@ func TestLateHandovers_CallThatGivesUp(t *testing.T) {
 // A Lock keeps the session's key, while one Do waits for another.
 func TestLateHandovers_TurnsOfOneSession(t *testing.T) {
 	const s = time.Second
-	late := func(began time.Duration) []history.Violation {
+	late := func(called, began time.Duration) []history.Violation {
 		return oneNode(Plan{Workers: 1}).lateHandovers(history.History{
 			{Life: &history.Life{Name: "a", Token: 7, Lease: 9, Created: s}},
 			{Call: &history.Call{Op: "Do", Name: "a", Lease: 9, Call: s, Return: 20 * s}},
-			{Call: &history.Call{Op: granted, Name: "a", Lease: 9, Call: 2 * s, Return: began}},
+			{Call: &history.Call{Op: granted, Name: "a", Lease: 9, Call: called, Return: began}},
 			{Hold: &history.Hold{Name: "a", Token: 7, Lease: 9, Start: began, End: began}},
-			{Call: &history.Call{Op: "Do", Name: "a", Lease: 9, Call: 2 * s, Return: began}},
+			{Call: &history.Call{Op: "Do", Name: "a", Lease: 9, Call: called, Return: began}},
 		})
 	}
-	assert.Empty(t, late(24*s))
-	assert.NotEmpty(t, late(25*s))
+	for _, called := range []time.Duration{s, 2 * s} {
+		assert.Empty(t, late(called, 24*s))
+		assert.NotEmpty(t, late(called, 25*s))
+	}
 }
 
 func TestJudgeNotice(t *testing.T) {
