@@ -43,7 +43,7 @@ linters:
     forbidigo:
       forbid:
         - pattern: \.Skip(f|Now)?$
-          msg: only testsize.Large skips; a test that needs more than Go gets the build tag "check"
+          msg: only testsize.Large and clientkind.NeedsSharing skip; a test that needs more than Go gets the build tag "check"
     godox:
       keywords: [TODO, FIXME, XXX]
     staticcheck:

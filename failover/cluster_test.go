@@ -28,7 +28,7 @@ const realTimeout = time.Minute
 // dialFirst returns a client that knows all endpoints and uses the first.
 func dialFirst(t *testing.T, endpoints ...string) *clientv3.Client {
 	config := etcdtest.ClientConfig(endpoints[0])
-	config.DialOptions = failover.DialOptions()
+	config.DialOptions = append(config.DialOptions, failover.DialOptions()...)
 	client, err := clientv3.New(config)
 	require.NoError(t, err)
 	t.Cleanup(func() { client.Close() })

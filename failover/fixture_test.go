@@ -25,6 +25,7 @@ import (
 
 	"example.com/etcd/concurrency/failover"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 	"example.com/etcd/concurrency/internal/rawclient"
 )
@@ -68,7 +69,7 @@ func (c *cluster) clientWith(options []grpc.DialOption, configure ...func(*clien
 	for _, f := range configure {
 		f(&config)
 	}
-	config.DialOptions = slices.Concat(config.DialOptions, rawclient.Own(grpc.WithContextDialer(c.dial)), options)
+	config.DialOptions = slices.Concat(config.DialOptions, clientkind.DialOptions(grpc.WithContextDialer(c.dial)), options)
 	client, err := clientv3.New(config)
 	require.NoError(c.t, err)
 	c.t.Cleanup(func() { client.Close() })

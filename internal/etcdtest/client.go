@@ -5,13 +5,15 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 )
 
 // ClientConfig is the configuration of all clients here, for tests that change
 // something in it. It is what programs use, so that tests see the pauses that gRPC
-// makes before it dials a lost connection again; only the log is off.
+// makes before it dials a lost connection again; only the log is off. [clientkind] selects its dial options.
 func ClientConfig(endpoints ...string) clientv3.Config {
-	return clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()}
+	return clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop(), DialOptions: clientkind.DialOptions()}
 }
 
 // NewClient connects to endpoints. The caller closes the client.

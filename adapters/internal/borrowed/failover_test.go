@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"testing"
 	"time"
 
@@ -64,7 +65,7 @@ func dialWithFailover(t *testing.T, p *process, inner grpc.DialOption) *clientv3
 	own := []grpc.DialOption{
 		inner, grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return listener.DialContext(ctx) }),
 	}
-	config.DialOptions = append(failover.DialOptions(), concurrency.Passive(own...)...)
+	config.DialOptions = slices.Concat(config.DialOptions, failover.DialOptions(), concurrency.Passive(own...))
 	clear(own)
 	client, err := clientv3.New(config)
 	require.NoError(t, err)

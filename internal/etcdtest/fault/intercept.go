@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
-	"example.com/etcd/concurrency/internal/rawclient"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 )
 
 // Intercept returns faults for the client that is dialed with the options. They apply to gRPC
@@ -25,10 +25,10 @@ import (
 // A renewal or a watch that is held delays what follows on its stream, and one that is refused or
 // loses its response ends the stream. Hooks for them run on a goroutine of the client.
 //
-// The library takes the client for one without dial options, so calls may share a request.
+// The client is of the kind that [clientkind] selects, so calls may share a request in spite of the interceptors.
 func Intercept() (*Faults, []grpc.DialOption) {
 	f := &Faults{}
-	return f, rawclient.Own(grpc.WithChainUnaryInterceptor(f.invoke), grpc.WithChainStreamInterceptor(f.newStream))
+	return f, clientkind.DialOptions(grpc.WithChainUnaryInterceptor(f.invoke), grpc.WithChainStreamInterceptor(f.newStream))
 }
 
 var unaryKinds = map[string]Kind{

@@ -9,6 +9,6 @@ import "testing"
 func Large(tb testing.TB) {
 	tb.Helper()
 	if testing.Short() {
-		tb.Skip("too large for -short") //nolint:forbidigo // the one reason for a skip
+		tb.Skip("too large for -short") //nolint:forbidigo // a run without -short has the test
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
-	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -45,7 +45,7 @@ func meteredClient(b *virtual.Bubble, name, password string, before ...grpc.Unar
 	m := &costMeter{network: network, logs: logs}
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{"virtual"}, Username: "root", Password: password, Logger: zap.New(core),
-		DialOptions: concurrency.Passive(
+		DialOptions: clientkind.DialOptions(
 			grpc.WithChainUnaryInterceptor(append(before, m.invoke)...), grpc.WithChainStreamInterceptor(m.newStream),
 			grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
 				return nil, errors.New("the virtual network has no connections")

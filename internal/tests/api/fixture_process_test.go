@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -29,7 +30,7 @@ type process struct {
 }
 
 func (s *service) process(name string, opts ...concurrency.SessionOption) *process {
-	p := s.dial(name, concurrency.Passive)
+	p := s.dial(name, clientkind.DialOptions)
 	p.Locks = openLocks(s.T(), p.client, opts...)
 	return p
 }

@@ -56,10 +56,10 @@ func (e *env) dial(cfg clientv3.Config) *clientv3.Client {
 	return c
 }
 
-// remote returns a client in virtual time, and its network. The library does not see the options.
+// remote returns a client in virtual time, and its network. The options don't affect the kind of client.
 func (e *env) remote(more ...grpc.DialOption) (*clientv3.Client, *virtual.Network) {
 	faults, opts := fault.Intercept()
-	c, n := e.bubble.Client(fmt.Sprint(e.clients.Add(1)), append(opts, rawclient.Own(more...)...)...)
+	c, n := e.bubble.Client(fmt.Sprint(e.clients.Add(1)), append(opts, more...)...)
 	e.adopt(c, faults)
 	return c, n
 }

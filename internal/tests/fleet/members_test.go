@@ -19,8 +19,8 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/test/bufconn"
 
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
-	"example.com/etcd/concurrency/internal/rawclient"
 	"example.com/etcd/concurrency/internal/retry"
 )
 
@@ -70,7 +70,7 @@ func (c *cluster) connect(opts []grpc.DialOption) *clientv3.Client {
 	}
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints: endpoints, Username: "user", Password: "secret", Logger: zap.NewNop(),
-		DialOptions: slices.Concat(rawclient.Own(transport...), opts),
+		DialOptions: slices.Concat(clientkind.DialOptions(transport...), opts),
 	})
 	require.NoError(c.T(), err)
 	return client
