@@ -17,6 +17,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
@@ -85,6 +86,7 @@ func TestSweeper_FindsALateJoinOnASlowServer(t *testing.T) {
 
 // The newest keys are read first, so reads that fell behind would never get to the older ones.
 func TestSweeper_KeepsUpWithCallsThatKeepTimingOut(t *testing.T) {
+	clientkind.NeedsSharing(t, "the sweeper's reads, of which a slow server gets only a few")
 	runService(t, func(t *testing.T, s *service) {
 		l := lockTestIn(s.Bubble, "lock")
 		l.network.SetRoundTrip(virtual.RoundTrip{Min: 3 * time.Second, Max: 3 * time.Second})
@@ -105,6 +107,7 @@ func TestSweeper_KeepsUpWithCallsThatKeepTimingOut(t *testing.T) {
 
 // The keys of joins that got no response share reads, and one of them may not be read.
 func TestSweeper_RefusedKeyHidesNoOther(t *testing.T) {
+	clientkind.NeedsSharing(t, "the sweeper's reads")
 	runService(t, func(t *testing.T, s *service) {
 		p := s.process("process")
 		own := session(t, p.client)

@@ -23,6 +23,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 )
 
 // Two processes use all operations, each through a client with a wrapper that programs commonly have.
@@ -63,6 +64,7 @@ func TestWrappers_AllOperations(t *testing.T) {
 }
 
 func TestWrappers_HealthyLocksLeaveNoErrorSpans(t *testing.T) {
+	clientkind.NeedsSharing(t, "a stream of watches, so each cancels its own, as with upstream")
 	t.Parallel()
 	c, spans := tracedClient(t)
 	p, name := newProcess(t, c), prefix(t)

@@ -18,6 +18,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -42,6 +43,7 @@ type wave struct {
 }
 
 func runWave(t *testing.T, test func(*testing.T, *wave)) {
+	clientkind.NeedsSharing(t, "requests")
 	runService(t, func(t *testing.T, s *service) {
 		w := &wave{service: s, t: t, rival: session(t, s.outside), calls: map[rune]*etcdtest.Call{}}
 		w.client, w.network = s.Client("wave", grpc.WithChainUnaryInterceptor(w.intercept))

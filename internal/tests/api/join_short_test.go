@@ -16,6 +16,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
@@ -50,6 +51,7 @@ func (s *shortJoinTest) intercept(
 }
 
 func eachShortJoin(t *testing.T, kinds []lockKind, test func(*testing.T, *shortJoinTest, holder)) {
+	clientkind.NeedsSharing(t, "the proof that short joins work")
 	t.Parallel()
 	for _, k := range kinds {
 		t.Run(k.name, func(t *testing.T) {

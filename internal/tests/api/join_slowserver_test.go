@@ -15,6 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 	"example.com/etcd/concurrency/internal/tests/library"
@@ -92,6 +93,7 @@ func TestSlowMutex_IsAboutAsQuickAsUpstream(t *testing.T) {
 }
 
 func TestSlowMutex_RelievesAnOverloadedServer(t *testing.T) {
+	clientkind.NeedsSharing(t, "requests")
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, network := remote(b)
 		on := warmSession(t, library.Here, c, network)

@@ -16,6 +16,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -375,8 +376,12 @@ func TestRestore_OlderTicketGoesWithTheRelease(t *testing.T) {
 		restore()
 		s.bump()
 
-		call := startBlocked(t, t.Context(), viaSession(permitOf(1))(t, p, "lock").take)
+		waiter := viaSession(permitOf(1))(t, p, "lock")
+		call := etcdtest.Go(func() error { return waiter.take(t.Context()) })
 		s.Sleep(time.Second)
+		if !clientkind.Intercepted() { // otherwise the older ticket could be another tenant's leftover, so the waiter deletes it
+			etcdtest.RequireBlocked(t, call)
+		}
 		_ = h.giveBack(t.Context()) // some kinds report the loss
 		s.Sleep(time.Second)
 		require.NoError(t, promptly(t, call))

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -24,7 +25,8 @@ func TestRunLeader_ObservesOnTheStreamOfItsSession(t *testing.T) {
 			err := concurrency.RunLeader(t.Context(), client, "election", "", work, concurrency.WithTTL(ttl),
 				concurrency.WithStatus(new(concurrency.LeaderStatus)), concurrency.WithLeaders(func(concurrency.Leader) {}))
 			require.NoError(t, err)
-			require.Equal(t, 2, meter.take().streams, "TTL %d: one stream for renewals, and one for watches", ttl)
+			watchStreams := clientkind.Pick(1, 3) // for the term and the two observers
+			require.Equal(t, 1+watchStreams, meter.take().streams, "TTL %d: one stream is for renewals", ttl)
 		})
 	}
 }

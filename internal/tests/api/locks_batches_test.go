@@ -19,10 +19,11 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
 )
 
-// lockMany locks many names at once, again and again until calls have shared a request. Each name is
+// lockMany locks many names at once, again and again until calls have shared a request, if they may. Each name is
 // checked under its lock. Names that begin with "denied" have to fail for lack of permission.
 func lockMany(t *testing.T, c *clientv3.Client, prefixes ...string) {
 	t.Helper()
@@ -50,8 +51,8 @@ func lockMany(t *testing.T, c *clientv3.Client, prefixes ...string) {
 			})
 		}
 		calls.Wait()
-		return shared.Load()
-	}, "calls share a request")
+		return shared.Load() == !clientkind.Intercepted()
+	}, "calls share a request if they may")
 	etcdtest.WaitKeys(t, c, prefixes[0]+"/", 0)
 }
 
@@ -113,6 +114,7 @@ func TestLocks_RetriedJoinKeepsItsTicket(t *testing.T) {
 
 // A hundred calls a second come one by one. Without batches, they need 200 requests a second.
 func TestLocks_BatchesFormOnASlowServer(t *testing.T) {
+	clientkind.NeedsSharing(t, "requests")
 	for capacity, maxWait := range map[int]time.Duration{50: time.Second, 15: 5 * time.Second} {
 		t.Run(strconv.Itoa(capacity), func(t *testing.T) {
 			runService(t, func(t *testing.T, s *service) {

@@ -14,6 +14,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
@@ -48,7 +49,7 @@ func TestFailures_CleanUpsShareRequests(t *testing.T) {
 						requests--
 					}
 				}
-				require.Less(t, requests, 500)
+				require.Less(t, requests, clientkind.Pick(500, 3000)) // alone, each takes a deletion and one or two reads
 			})
 		})
 	}
@@ -98,6 +99,7 @@ func TestFailures_RefusedKeysAreForgotten(t *testing.T) {
 
 // The response to a batch of releases is lost, so all its comparisons are false when it is retried.
 func TestFailures_RetriedReleasesStayInBatches(t *testing.T) {
+	clientkind.NeedsSharing(t, "requests")
 	runService(t, func(t *testing.T, s *service) {
 		p := s.process("process")
 		held := make([]*concurrency.Held, 100)

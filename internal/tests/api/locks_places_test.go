@@ -14,6 +14,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 )
 
@@ -42,7 +43,7 @@ func TestPlaces_BusyProcessGetsItsShare(t *testing.T) {
 			} else {
 				p.work(ctx, wait, concurrency.Shared())
 			}
-		}, 0.25, 2.4},
+		}, 0.25, clientkind.Pick(2.4, 5)}, // if places are not passed on, more readers share each of the server's turns
 	} {
 		t.Run(name, func(t *testing.T) {
 			runService(t, func(t *testing.T, s *service) {
@@ -75,6 +76,7 @@ func TestPlaces_BusyProcessGetsItsShare(t *testing.T) {
 }
 
 func TestPlaces_OutliveTheirCalls(t *testing.T) {
+	clientkind.NeedsSharing(t, "places")
 	r := &record{}
 	runService(t, func(t *testing.T, s *service) {
 		other := s.process("other")
@@ -170,7 +172,7 @@ func TestPlaces_HandOverTakesOneRequest(t *testing.T) {
 		require.NoError(t, first.Release(t.Context()))
 		calls.Wait()
 		_, requests := p.sent()
-		require.Equal(t, 21, requests)
+		require.Equal(t, clientkind.Pick(21, 41), requests)
 	})
 }
 

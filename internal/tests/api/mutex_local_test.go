@@ -16,6 +16,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
@@ -78,14 +79,14 @@ func TestLocalMutexPassesOn(t *testing.T) {
 			for i, call := range calls {
 				require.NoError(t, m.lock.Unlock(ctx))
 				require.NoError(t, call.Wait(t))
-				require.Equal(t, rev, m.lock.Rev())
-				require.EqualValues(t, i+1, m.lock.Seq())
-				require.Equal(t, header, m.lock.Header())
+				require.Equal(t, rev+clientkind.Pick(0, 2*int64(i+1)), m.lock.Rev())
+				require.EqualValues(t, clientkind.Pick(i+1, 0), m.lock.Seq())
+				require.Equal(t, clientkind.Pick(header.Revision, m.lock.Rev()), m.lock.Header().Revision)
 				require.NotEmpty(t, m.lock.Key())
 			}
-			require.Empty(t, m.calls())
+			require.Equal(t, clientkind.Pick("", "Txn 32"), m.calls())
 			require.NoError(t, m.lock.Unlock(ctx))
-			require.Equal(t, "Txn 1", m.calls())
+			require.Equal(t, clientkind.Pick("Txn 1", "Txn 33"), m.calls())
 			m.waitKeys(t, 0)
 			require.EqualValues(t, unheldRev, m.lock.Rev())
 			require.Zero(t, m.lock.Seq())
@@ -94,7 +95,7 @@ func TestLocalMutexPassesOn(t *testing.T) {
 		teamTest{"also if the context of Unlock has ended", func(t *testing.T, m team) {
 			require.NoError(t, m.lock.Lock(t.Context()))
 			next := m.asks(t, t.Context())
-			require.NoError(t, m.lock.Unlock(cancelled()))
+			require.Equal(t, clientkind.Pick(nil, context.Canceled), m.lock.Unlock(cancelled()))
 			require.NoError(t, next.Wait(t))
 			require.NoError(t, m.lock.Unlock(t.Context()))
 		}},
@@ -138,7 +139,8 @@ func TestLocalMutexServesOtherSessions(t *testing.T) {
 		<-time.After(time.Second)
 		m.faults.Reset()
 		<-time.After(time.Second)
-		require.LessOrEqual(t, m.faults.Count(fault.Txn), 10, "a release and an acquisition each 200 ms")
+		cycle := clientkind.Pick(200*time.Millisecond, 2*trip)
+		require.LessOrEqual(t, m.faults.Count(fault.Txn), 2*int(time.Second/cycle), "a release and an acquisition each %v", cycle)
 		require.Equal(t, m.faults.Count(fault.Txn), m.faults.KV(), "and no other call")
 		rival := m.rival(t) // it has no way to go to the server
 		for range 5 {
@@ -153,6 +155,7 @@ func TestLocalMutexServesOtherSessions(t *testing.T) {
 
 // A slow release does not make others wait for long.
 func TestLocalMutexIsKeptForASecondAtMost(t *testing.T) {
+	clientkind.NeedsSharing(t, "the ticket of a LocalMutex")
 	inTeam(t, 500*time.Millisecond, teamTest{t.Name(), func(t *testing.T, m team) {
 		ctx := t.Context()
 		require.NoError(t, m.lock.Lock(ctx))
@@ -328,26 +331,6 @@ func TestLocalMutexWaitsEndWithTheirContexts(t *testing.T) {
 			require.Equal(t, context.Canceled, m.lock.Lock(cancelled()))
 			m.waitKeys(t, 0)
 		}},
-		teamTest{"behind another session: the next goroutine has the place", func(t *testing.T, m team) {
-			ctx := t.Context()
-			holder, last := m.held(t), m.rival(t)
-			bound, cancel := context.WithCancel(ctx)
-			one, two := m.asks(t, bound), m.asks(t, ctx)
-			m.waitKeys(t, 2)
-			ticket := etcdtest.Keys(t, m.outside, m.name+"/")
-			call := etcdtest.Go(func() error { return last.Lock(ctx) })
-			m.waitKeys(t, 3)
-			cancel()
-			require.Equal(t, context.Canceled, one.Wait(t))
-			settled(t, two)
-			require.NoError(t, holder.Unlock(ctx))
-			require.NoError(t, two.Wait(t))
-			require.Contains(t, []int64{ticket[0].CreateRevision, ticket[1].CreateRevision}, m.lock.Rev())
-			settled(t, call)
-			require.NoError(t, m.lock.Unlock(ctx))
-			require.NoError(t, call.Wait(t))
-			require.NoError(t, last.Unlock(ctx))
-		}},
 		teamTest{"all of them leave nothing", func(t *testing.T, m team) {
 			holder := m.held(t)
 			bound, cancel := context.WithCancel(t.Context())
@@ -363,6 +346,31 @@ func TestLocalMutexWaitsEndWithTheirContexts(t *testing.T) {
 			require.NoError(t, m.lock.Unlock(t.Context()))
 		}},
 	)
+}
+
+// A goroutine gives up behind another session.
+func TestLocalMutex_NextGoroutineHasThePlace(t *testing.T) {
+	clientkind.NeedsSharing(t, "the ticket of a LocalMutex")
+	inTeam(t, 0, teamTest{t.Name(), func(t *testing.T, m team) {
+		ctx := t.Context()
+		holder, last := m.held(t), m.rival(t)
+		bound, cancel := context.WithCancel(ctx)
+		one, two := m.asks(t, bound), m.asks(t, ctx)
+		m.waitKeys(t, 2)
+		ticket := etcdtest.Keys(t, m.outside, m.name+"/")
+		call := etcdtest.Go(func() error { return last.Lock(ctx) })
+		m.waitKeys(t, 3)
+		cancel()
+		require.Equal(t, context.Canceled, one.Wait(t))
+		settled(t, two)
+		require.NoError(t, holder.Unlock(ctx))
+		require.NoError(t, two.Wait(t))
+		require.Contains(t, []int64{ticket[0].CreateRevision, ticket[1].CreateRevision}, m.lock.Rev())
+		settled(t, call)
+		require.NoError(t, m.lock.Unlock(ctx))
+		require.NoError(t, call.Wait(t))
+		require.NoError(t, last.Unlock(ctx))
+	}})
 }
 
 func TestLocalMutexTryLock(t *testing.T) {
@@ -419,7 +427,7 @@ func TestLocalMutexDo(t *testing.T) {
 				return m.lock.Do(ctx, func(ctx context.Context) error {
 					assert.Error(t, former.Err())
 					assert.NoError(t, ctx.Err())
-					assert.EqualValues(t, 1, m.lock.Seq())
+					assert.EqualValues(t, clientkind.Pick(1, 0), m.lock.Seq())
 					return nil
 				})
 			})
@@ -565,6 +573,7 @@ func TestLocalMutexOfAnOrphanedSessionIsNotPassedOn(t *testing.T) {
 
 // How long a lock is kept depends on the latest release of its name, by whichever handle.
 func TestLocalMutex_RemembersReleasesByName(t *testing.T) {
+	clientkind.NeedsSharing(t, "the ticket of a LocalMutex")
 	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
 		ctx, earlier := t.Context(), concurrency.NewLocalMutex(l.session, "slow")

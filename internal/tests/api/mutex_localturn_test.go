@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
@@ -41,6 +42,7 @@ func TestLocalMutex_IsNotPassedOnSoonAfterOrphan(t *testing.T) {
 
 // Programs that were written for upstream take Header().Revision for their token.
 func TestLocalMutex_HeaderIsPassedOnWithTheLock(t *testing.T) {
+	clientkind.NeedsSharing(t, "the ticket of a LocalMutex")
 	runPassingOn(t, nil, func(t *testing.T, l *lockTest, m *concurrency.LocalMutex) {
 		token, other := m.Header().Revision, concurrency.NewLocalMutex(l.session, l.name)
 		next := startBlocked(t, t.Context(), other.Lock)
@@ -104,6 +106,7 @@ func TestLocalMutex_WaiterGivesUpJustAtItsTurn(t *testing.T) {
 
 // Any goroutine may unlock a shared handle, even before the one that has got the lock wakes up.
 func TestLocalMutex_DoKnowsThatItsTurnIsOverBeforeItsWork(t *testing.T) {
+	clientkind.NeedsSharing(t, "the ticket of a LocalMutex")
 	runPassingOn(t, nil, func(t *testing.T, _ *lockTest, m *concurrency.LocalMutex) {
 		ctx := hookedContext{t.Context(), sync.OnceFunc(func() {
 			next := startBlocked(t, t.Context(), m.Lock)

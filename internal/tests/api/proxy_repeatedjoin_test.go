@@ -16,6 +16,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -71,6 +72,7 @@ func stallOneJoin(ctx context.Context, s *service, keys []string) error {
 }
 
 func TestRepeatedJoin_CallThatFailsLeavesNoKey(t *testing.T) {
+	clientkind.NeedsSharing(t, "the join that the proxy repeats")
 	t.Parallel()
 	for name, hinder := range map[string]hindrance{
 		"AnotherJoinStalls": stallOneJoin,

@@ -12,6 +12,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -38,7 +39,7 @@ func TestTrace_EveryGoroutineOfALocalMutex(t *testing.T) {
 		require.Len(t, r.of("Waiting"), 10)
 		require.Len(t, r.of("GaveUp"), 2)
 		require.Equal(t, time.Second, r.of("GaveUp")[0].line.Waited)
-		require.Less(t, len(r.of("Joined")), 10, "the lock was passed on")
+		require.LessOrEqual(t, len(r.of("Joined")), clientkind.Pick(9, 10), "the lock was passed on if it may be")
 		require.Len(t, r.of("Acquired"), 10)
 		require.Greater(t, r.of("Acquired")[9].line.Waited, 2*time.Second)
 		for i, e := range r.of("Acquired") {
