@@ -25,6 +25,7 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/failover"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 )
 
 func TestTLS(t *testing.T) {
@@ -72,6 +73,7 @@ func TestInterceptorsAndTracesSeeNoProbes(t *testing.T) {
 }
 
 func TestMutexesShareRequests(t *testing.T) {
+	clientkind.NeedsSharing(t, "requests")
 	cluster := etcdtest.New(t)
 	session, err := concurrency.NewSession(dialFirst(t, cluster.Endpoint(0)))
 	require.NoError(t, err)

@@ -12,10 +12,14 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 )
 
 // A proxy allows perConnection requests on a connection, and the reads of manyWaiters are more than that.
 const perConnection, manyWaiters = 50, 80
+
+// minAuditPause and maxAuditPause bound the time between two audits of a waiter with the default TTL.
+const minAuditPause, maxAuditPause = 27 * time.Second, 30 * time.Second
 
 // goAway makes a member send a GOAWAY. Its open streams go on, and it accepts new connections.
 func (c *cluster) goAway(m *member) {
@@ -91,7 +95,8 @@ func TestGoAway_ReadsOfWaitersStartNoLoop(t *testing.T) {
 				c.goAway(first)
 				time.Sleep(100 * test.latency)
 				require.GreaterOrEqual(t, c.reads(), manyWaiters, "the waits follow the first GOAWAY")
-				require.Less(t, c.reads(), 2*manyWaiters)
+				audits := clientkind.Pick(0, int(100*test.latency/minAuditPause)) // of each waiter that doesn't share them
+				require.Less(t, c.reads(), (2+audits)*manyWaiters)
 
 				c.setAll(nil)
 				takeOver(moveTime)
@@ -110,7 +115,8 @@ func TestGoAway_SlowWatchesAreNotAbandoned(t *testing.T) {
 
 		c.forget()
 		time.Sleep(2 * time.Minute)
-		require.Zero(t, c.count("Watch"))
+		// The audits of intercepted waiters are enough requests to pay for a switch of their 24 streams every few minutes.
+		require.LessOrEqual(t, c.count("Watch"), clientkind.Pick(0, 24))
 
 		c.setAll(nil)
 		takeOver(moveTime)
@@ -195,6 +201,6 @@ func TestGoAway_ANewWaiterLeavesAStreamThatHasStayed(t *testing.T) {
 
 		left.set(frozen)
 		c.standBy(client, 1)(watchMoveTime)
-		takeOver(moveTime)
+		takeOver(clientkind.Pick(0, maxAuditPause) + moveTime) // the new waiter doesn't test the streams of intercepted ones
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/rawclient"
 	"example.com/etcd/concurrency/internal/tests/library"
@@ -39,7 +40,7 @@ func TestParty_IsOrdinary(t *testing.T) {
 					} else {
 						require.NoError(e, ordinary(c))
 					}
-					require.Equal(e, !e.wrapped, rawclient.New(c).Unseen())
+					require.Equal(e, !e.wrapped && !clientkind.Intercepted(), rawclient.New(c).Unseen())
 				}
 			})
 		})
@@ -59,6 +60,6 @@ func TestParty_SharesRequestsUnlessWrapped(t *testing.T) {
 		for _, call := range calls {
 			require.NoError(e, call.Wait(e))
 		}
-		require.Equal(e, !e.wrapped, p.faults.Count(fault.Txn) < locks, "%v", p.faults)
+		require.Equal(e, !e.wrapped && !clientkind.Intercepted(), p.faults.Count(fault.Txn) < locks, "%v", p.faults)
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 	"example.com/etcd/concurrency/internal/tests/library"
@@ -101,7 +102,8 @@ func TestLosersOverAnotherKeyLetOthersCommit(t *testing.T) {
 					}, concurrency.WithMaxAttempts(10))
 					assert.NoError(b.T(), err)
 				})
-				assert.Less(b.T(), took, 2*burstSize*s.roundTrip, levelNames[l])
+				// One that can't run on the result of another needs two round trips, as at RepeatableReads.
+				assert.Less(b.T(), took, clientkind.Pick[time.Duration](2, 3)*burstSize*s.roundTrip, levelNames[l])
 			})
 		})
 	}

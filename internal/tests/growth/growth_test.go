@@ -3,6 +3,7 @@ package growth
 import (
 	"context"
 	"runtime"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
@@ -94,6 +96,9 @@ func measure(t *testing.T, start func(*job), n int) (c costs) {
 	return c
 }
 
+// searching are the jobs whose handles wait in one queue, each with a key of its own. Unless they share a search, each reads all keys.
+var searching = []string{"RWMutex/waiting readers", "RWMutex/writers", "Semaphore/queue", "MultiMutex/queue", "MultiMutex/waiters"}
+
 func TestGrowth(t *testing.T) {
 	testsize.Large(t)
 	for name, start := range jobs {
@@ -104,7 +109,10 @@ func TestGrowth(t *testing.T) {
 
 			assert.Less(t, large.bytes, usual.bytes, "the memory of the server and the client is spread over more items")
 
-			const slack = 4 // an audit may or may not fall into the time
+			slack := 4.0 // an audit may or may not fall into the time
+			if slices.Contains(searching, name) {
+				slack += clientkind.Pick(0.0, factor*usualSize)
+			}
 			assert.Less(t, large.reconnect, tolerance*usual.reconnect+slack)
 			assert.Less(t, large.restart, tolerance*usual.restart+slack)
 		})
