@@ -99,3 +99,20 @@ func (w refusingWatcher) Watch(ctx context.Context, key string, opts ...v3.OpOpt
 	close(refused)
 	return refused
 }
+
+// A watch that begins after the deletion, or before a compaction, leaves it to an audit.
+func TestOnDelete_JoinsTheAuditThatWaitsForItsTurn(t *testing.T) {
+	withServer(t, func(t *testing.T, f *fixture) {
+		rev := f.write(v3.OpPut("kept", ""), v3.OpPut("evicted", ""))
+		f.write(v3.OpDelete("evicted"))
+		began, gone := time.Now(), make(chan struct{})
+		for range 2 { // the first takes the turn, and the second waits for the next
+			defer f.OnDelete(t.Context(), time.Minute, "kept", rev, 0, func(bool) {})()
+			pass(auditPause / 4)
+		}
+
+		defer f.OnDelete(t.Context(), time.Minute, "evicted", rev, 0, func(bool) { close(gone) })()
+		<-gone
+		require.Less(t, time.Since(began), auditPause*3/2)
+	})
+}
