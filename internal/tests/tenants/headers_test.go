@@ -1,0 +1,57 @@
+package tenants
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+)
+
+func TestHeaders_OnlyThoseThatMayNameATenantPreventBatches(t *testing.T) {
+	const calls = 200
+	header := func(key string) func(context.Context) context.Context {
+		return func(ctx context.Context) context.Context { return metadata.AppendToOutgoingContext(ctx, key, "value") }
+	}
+	for name, c := range map[string]struct {
+		attach  func(context.Context) context.Context
+		batched bool
+	}{
+		"WithRequireLeader": {clientv3.WithRequireLeader, true},
+		"request ID":        {header("x-request-id"), true},
+		"baggage":           {header("baggage"), false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				t := b.T()
+				var requests atomic.Int64
+				count := func(
+					ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+				) error {
+					requests.Add(1)
+					return invoke(ctx, method, req, resp, cc, opts...)
+				}
+				client, network := b.SeenClient(context.Background(), "plain", concurrency.Passive(grpc.WithChainUnaryInterceptor(count))...)
+				network.SetRoundTrip(virtual.RoundTrip{Min: 2 * time.Millisecond, Max: 2 * time.Millisecond})
+				s := newSession(t, client)
+
+				var all sync.WaitGroup
+				for i := range calls {
+					all.Go(func() { assert.NoError(t, concurrency.NewMutex(s, fmt.Sprint(name, i)).Lock(c.attach(t.Context()))) })
+				}
+				all.Wait()
+				require.Equal(t, c.batched, requests.Load() < calls, "%d requests", requests.Load())
+			})
+		})
+	}
+}
