@@ -46,7 +46,7 @@ func (r *recorder) closed() error      { return r.closedBy }
 type option func(*call)
 
 func tries(c *call)         { c.overdue, c.giveUpAt = true, time.Now() }
-func sharesNothing(c *call) { c.caller = contexts.NewCaller(c.ctx, new(contexts.Keys)) }
+func sharesNothing(c *call) { _, c.caller = contexts.NewCaller(c.ctx, new(contexts.Keys)) }
 
 func within(d time.Duration) option { return func(c *call) { c.giveUpAt = time.Now().Add(d) } }
 

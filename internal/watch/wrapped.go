@@ -5,6 +5,8 @@ import (
 
 	v3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/metadata"
+
+	"example.com/etcd/concurrency/internal/contexts"
 )
 
 // wrapped is the transport of a client whose Watcher the program has replaced, for example to add
@@ -16,7 +18,7 @@ type wrapped struct {
 }
 
 func (w wrapped) watch(s spec, handle func(v3.WatchResponse)) (cancel func()) {
-	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(context.WithoutCancel(s.ctx), w.md))
+	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(contexts.CallerOf(s.ctx).Values(), w.md))
 	opts := append([]v3.OpOption{v3.WithRev(s.from), v3.WithCreatedNotify()}, s.opts...)
 	go func() {
 		responses := w.watcher.Watch(ctx, s.key, opts...) // blocks until a server has responded
