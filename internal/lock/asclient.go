@@ -1,0 +1,63 @@
+package lock
+
+import (
+	"context"
+
+	"google.golang.org/grpc/metadata"
+
+	"example.com/etcd/concurrency/internal/contexts"
+	"example.com/etcd/concurrency/internal/retry"
+)
+
+// The credentials of a call that may not share can expire, or be throttled, while its ticket still exists. A request about that
+// ticket is then repeated with the credentials of the client, which upstream's cleanup has too.
+//
+// Such a request may see the keys of another tenant. No two tenants have a ticket with the same revision, so a request that finds
+// the ticket has found the right one, and a guarded deletion deletes no other. But a request that misses it proves nothing. For
+// the same reason, the [sweeper] never reads as the client: it knows no revision, and would take any key for its own.
+
+// asClient calls send with each context that may stand in for that of p.caller, until send has found the ticket. ctx is that of
+// [lease.Lease.Go], which has the values of the client.
+func (p participant) asClient(ctx context.Context, send func(context.Context) (found bool)) bool {
+	callerCtx, cancel := p.caller.Lend(ctx)
+	defer cancel()
+
+	// The program may take the tenant from a value, and only the credentials from the metadata.
+	if !p.lease().Conn().Unseen() && contexts.ScopeOf(callerCtx) != contexts.ScopeOf(ctx) {
+		ofClient, _ := metadata.FromOutgoingContext(ctx)
+		if found := send(metadata.NewOutgoingContext(callerCtx, ofClient)); found {
+			return true
+		}
+	}
+	return send(ctx)
+}
+
+// deleteAsClient makes attempt n of a cleanup as the client, and returns the result of its last request.
+func (p participant) deleteAsClient(ctx context.Context, t Ticket, n int) (d deletion) {
+	p.asClient(ctx, func(ctx context.Context) bool {
+		d = p.sendCleanup(ctx, t, n)
+		return d.outcome == deleted
+	})
+	return d
+}
+
+// maxFutileAttempts ends the cleanup of a caller that has been refused for about a quarter of an hour. Its key may well be gone,
+// which no response could ever confirm. If it is not, it stays until the next call for its name.
+const maxFutileAttempts = 300
+
+// isFutile reports whether a deletion as the client gives no reason to hope for more from the next: it has missed the ticket, or
+// the program or a gateway has refused it. An outage may end, though, and so may a refusal by etcd.
+func isFutile(d deletion) bool {
+	return d.outcome == keyWasGone || d.err != nil && !retry.Transient(d.err) && !retry.Answered(d.err)
+}
+
+// findAsClient reports whether a read as the client shows the ticket in all its queues. It outwaits any outage that the
+// session can survive.
+func (p participant) findAsClient(ctx context.Context, t Ticket) bool {
+	return p.asClient(ctx, func(ctx context.Context) bool {
+		ctx, cancel := context.WithTimeout(ctx, p.lease().TTL())
+		defer cancel()
+		read, _, err := p.session.read(ctx, p.ownRanges(t.Key), 0)
+		return err == nil && p.inAllQueues(t, read)
+	})
+}
