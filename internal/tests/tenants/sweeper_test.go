@@ -1,0 +1,57 @@
+package tenants
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"example.com/etcd/concurrency"
+	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/virtual"
+)
+
+// The key of a join that has failed may exist. Each read of it costs a call that may not share a request of its own.
+
+var errRateLimit = status.Error(codes.ResourceExhausted, "rate limit")
+
+func TestSweeper_RefusedJoinCostsOneRead(t *testing.T) {
+	eachGate(t, errRateLimit, func(t *testing.T, g *gate, l lock) {
+		require.NoError(t, l.do(g.user(), noWork)) // a Locks opens its session
+		g.shut.Store(true)
+		g.requests.Store(0)
+
+		require.ErrorIs(t, l.acquire(g.user()), errRateLimit)
+		time.Sleep(30 * time.Minute)
+		require.EqualValues(t, 2, g.requests.Load())
+	})
+}
+
+func TestSweeper_FindsAJoinThatWasRefusedAfterItWasApplied(t *testing.T) {
+	for reads, outage := range map[string]time.Duration{"succeed": 0, "time out at first": 25 * time.Second} {
+		t.Run(reads, func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				t, recovery := b.T(), time.Now().Add(outage)
+				s := troubled(b, "shared", func(_ context.Context, tenant string, isJoin bool, send func() error) error {
+					switch {
+					case isJoin:
+						assert.NoError(t, send())
+						return errRateLimit
+					case tenant != "" && time.Now().Before(recovery):
+						return errThrottled
+					}
+					return send()
+				})
+
+				require.ErrorIs(t, concurrency.NewMutex(s, name).Lock(as("red")), errRateLimit)
+				time.Sleep(outage + 10*time.Second)
+				outside, _ := b.Client("outside")
+				require.Empty(t, etcdtest.Keys(t, outside, "red/"))
+			})
+		})
+	}
+}
