@@ -2,6 +2,9 @@ package tenants
 
 import (
 	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -51,6 +54,41 @@ func TestSweeper_FindsAJoinThatWasRefusedAfterItWasApplied(t *testing.T) {
 				time.Sleep(outage + 10*time.Second)
 				outside, _ := b.Client("outside")
 				require.Empty(t, etcdtest.Keys(t, outside, "red/"))
+			})
+		})
+	}
+}
+
+// Ten calls a second are canceled while their join is in flight. A server that has been quicker before counts as overloaded.
+func TestSweeper_TellsDistanceFromOverload(t *testing.T) {
+	const roundTrip, calls = 120 * time.Millisecond, 300
+	for server, atFirst := range map[string]time.Duration{"distant": roundTrip, "overloaded": time.Millisecond} {
+		t.Run(server, func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				t := b.T()
+				var latency atomic.Int64
+				latency.Store(int64(atFirst))
+				s := troubled(b, "shared", func(ctx context.Context, _ string, _ bool, send func() error) error {
+					err := send()
+					select {
+					case <-time.After(time.Duration(latency.Load())):
+						return err
+					case <-ctx.Done():
+						return status.FromContextError(ctx.Err()).Err()
+					}
+				})
+				latency.Store(int64(roundTrip))
+
+				var all sync.WaitGroup
+				for i := range calls {
+					all.Go(func() { assert.Error(t, callWithin(roundTrip/2, "red", concurrency.NewMutex(s, fmt.Sprint(name, i)).Lock)) })
+					time.Sleep(100 * time.Millisecond)
+				}
+				all.Wait()
+
+				outside, _ := b.Client("outside")
+				left := len(etcdtest.Keys(t, outside, "red/"))
+				require.Equal(t, server == "overloaded", left > 0, "%d keys are left", left)
 			})
 		})
 	}
