@@ -38,14 +38,10 @@ var (
 )
 
 func newGate(b *virtual.Bubble, token label, refusal error) *gate {
-	g := &gate{process: &process{}, token: token, refusal: refusal}
-	g.client, g.network = b.SeenClient(context.Background(), "shared", grpc.WithChainUnaryInterceptor(g.invoke))
+	g := &gate{token: token, refusal: refusal}
+	g.process = newProcess(b, "shared", grpc.WithChainUnaryInterceptor(g.invoke))
 	g.outside, _ = b.Client("outside")
-	g.session, g.locks = newSession(b.T(), g.client), concurrency.NewLocks(g.client)
-	b.T().Cleanup(func() {
-		g.shut.Store(false)
-		require.NoError(b.T(), g.locks.Close(context.Background()))
-	})
+	b.T().Cleanup(func() { g.shut.Store(false) })
 	return g
 }
 

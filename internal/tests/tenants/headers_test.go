@@ -35,19 +35,12 @@ func TestHeaders_OnlyThoseThatMayNameATenantPreventBatches(t *testing.T) {
 			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 				t := b.T()
 				var requests atomic.Int64
-				count := func(
-					ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
-				) error {
-					requests.Add(1)
-					return invoke(ctx, method, req, resp, cc, opts...)
-				}
-				client, network := b.SeenClient(context.Background(), "plain", concurrency.Passive(grpc.WithChainUnaryInterceptor(count))...)
-				network.SetRoundTrip(virtual.RoundTrip{Min: 2 * time.Millisecond, Max: 2 * time.Millisecond})
-				s := newSession(t, client)
+				p := newProcess(b, "plain", concurrency.Passive(grpc.WithChainUnaryInterceptor(countKV(&requests)))...)
+				p.network.SetRoundTrip(virtual.RoundTrip{Min: 2 * time.Millisecond, Max: 2 * time.Millisecond})
 
 				var all sync.WaitGroup
 				for i := range calls {
-					all.Go(func() { assert.NoError(t, concurrency.NewMutex(s, fmt.Sprint(name, i)).Lock(c.attach(t.Context()))) })
+					all.Go(func() { assert.NoError(t, concurrency.NewMutex(p.session, fmt.Sprint(name, i)).Lock(c.attach(t.Context()))) })
 				}
 				all.Wait()
 				require.Equal(t, c.batched, requests.Load() < calls, "%d requests", requests.Load())

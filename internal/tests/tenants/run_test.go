@@ -2,6 +2,7 @@ package tenants
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -11,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/namespace"
+	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
@@ -23,6 +25,27 @@ type process struct {
 	network *virtual.Network
 	session *concurrency.Session
 	locks   *concurrency.Locks
+}
+
+// newProcess returns a process whose client has exactly these dial options.
+func newProcess(b *virtual.Bubble, name string, opts ...grpc.DialOption) *process {
+	t, p := b.T(), &process{}
+	p.client, p.network = b.SeenClient(context.Background(), name, opts...)
+	p.session, p.locks = newSession(t, p.client), concurrency.NewLocks(p.client)
+	t.Cleanup(func() { assert.NoError(t, p.locks.Close(context.Background())) })
+	return p
+}
+
+// countKV returns an interceptor that counts the requests for keys.
+func countKV(requests *atomic.Int64) grpc.UnaryClientInterceptor {
+	return func(
+		ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+	) error {
+		if strings.HasPrefix(method, "/etcdserverpb.KV/") {
+			requests.Add(1)
+		}
+		return invoke(ctx, method, req, resp, cc, opts...)
+	}
 }
 
 // A tenant is one user of a process.
