@@ -38,10 +38,11 @@ func play(t *testing.T, test func(s *scene)) {
 // recorder is the sender of a scene.
 type recorder scene
 
-func (r *recorder) start(p *place)     { r.started = append(r.started, p) }
-func (r *recorder) interrupt(p *place) { r.interrupted = append(r.interrupted, p) }
-func (r *recorder) abandon(p *place)   { r.abandoned = append(r.abandoned, p) }
-func (r *recorder) closed() error      { return r.closedBy }
+func (r *recorder) start(p *place)       { r.started = append(r.started, p) }
+func (r *recorder) interrupt(p *place)   { r.interrupted = append(r.interrupted, p) }
+func (r *recorder) abandon(p *place)     { r.abandoned = append(r.abandoned, p) }
+func (r *recorder) look(*call) *sighting { return nil }
+func (r *recorder) closed() error        { return r.closedBy }
 
 type option func(*call)
 
@@ -103,7 +104,7 @@ func (s *scene) giveUp(c *call) {
 func (s *scene) release(c *call) {
 	s.beginRelease(c, false)
 	s.decide()
-	s.endRelease(nil, false)
+	s.endRelease(c, nil, false)
 	s.decide()
 }
 

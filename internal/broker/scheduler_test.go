@@ -47,7 +47,7 @@ func TestHolderExcludesOthersUntilItsReleaseEnds(t *testing.T) {
 		s.beginRelease(holder, false)
 		s.decide()
 		s.requirePlaces()
-		s.endRelease(nil, false)
+		s.endRelease(holder, nil, false)
 		s.decide()
 		s.requirePlaces(next)
 	})
@@ -131,7 +131,7 @@ func TestHandOver(t *testing.T) {
 				holder, next := s.hold(c.holder), s.ask(c.next, c.opts...)
 				successor := s.beginRelease(holder, true)
 				require.Equal(s, c.want, successor != nil)
-				s.endRelease(successor, c.want)
+				s.endRelease(holder, successor, c.want)
 				if s.decide(); c.want {
 					s.requireHolders(next)
 					require.Empty(s, s.started)

@@ -51,13 +51,28 @@ func isFutile(d deletion) bool {
 	return d.outcome == keyWasGone || d.err != nil && !retry.Transient(d.err) && !retry.Answered(d.err)
 }
 
-// findAsClient reports whether a read as the client shows the ticket in all its queues. It outwaits any outage that the
-// session can survive.
-func (p participant) findAsClient(ctx context.Context, t Ticket) bool {
-	return p.asClient(ctx, func(ctx context.Context) bool {
-		ctx, cancel := context.WithTimeout(ctx, p.lease().TTL())
-		defer cancel()
+// confirm reports whether the ticket is in all its queues. ctx is that of [lease.Lease.Go]. If the read for p.caller fails, confirm
+// returns its error, unless a read as the client finds the ticket. That read outwaits any outage that the session can survive.
+func (p participant) confirm(ctx context.Context, t Ticket) (exists bool, err error) {
+	find := func(ctx context.Context) (bool, error) {
 		read, _, err := p.session.read(ctx, p.ownRanges(t.Key), 0)
-		return err == nil && p.inAllQueues(t, read)
+		return err == nil && p.inAllQueues(t, read), err
+	}
+
+	callerCtx, cancel := p.caller.Lend(ctx)
+	defer cancel()
+	if exists, err = find(callerCtx); err == nil || p.caller == nil {
+		return exists, err
+	}
+
+	ctx, cancel = context.WithTimeout(ctx, p.lease().TTL())
+	defer cancel()
+	found := p.asClient(ctx, func(ctx context.Context) bool {
+		found, _ := find(ctx)
+		return found
 	})
+	if found {
+		return true, nil
+	}
+	return false, err
 }
