@@ -32,7 +32,7 @@ func newProcess(b *virtual.Bubble, name string, opts ...grpc.DialOption) *proces
 	t, p := b.T(), &process{}
 	p.client, p.network = b.SeenClient(context.Background(), name, opts...)
 	p.session, p.locks = newSession(t, p.client), concurrency.NewLocks(p.client)
-	t.Cleanup(func() { assert.NoError(t, p.locks.Close(context.Background())) })
+	t.Cleanup(func() { assert.NoError(t, callWithin(time.Minute, "", p.locks.Close)) }) // a test that fails may still hold locks
 	return p
 }
 
