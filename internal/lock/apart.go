@@ -74,6 +74,16 @@ func (k *sharedKey) found(rev int64, caller *contexts.Caller) {
 	k.setApart(rev, caller)
 }
 
+// judgeSeen returns the verdict of judge on a ticket that a read of the caller has shown.
+func (k *sharedKey) judgeSeen(caller *contexts.Caller, rev int64, judge func(*ownKey, int64) verdict) (v verdict) {
+	k.found(rev, caller)
+	k.updateTicket(rev, func(k *sharedKey) {
+		v = judge(&k.ownKey, rev)
+		k.noteFinder(rev, caller)
+	})
+	return v
+}
+
 // A seat says with which state of its key a call is counted as a user.
 type seat struct {
 	apart int64 // the revision of a ticket that is set apart, or 0
@@ -86,6 +96,26 @@ type joinResponse struct {
 	put     bool // the join has put the ticket
 	waits   bool // its call is prepared to wait with it
 	version int  // of the key, before the join was sent
+}
+
+// judgeJoin makes the decisions of [participant.judgeJoin]. If the call changes its seat, it may leave a ticket to be deleted.
+func (k *sharedKey) judgeJoin(
+	caller *contexts.Caller, r joinResponse, hasSuffix bool, at *seat,
+) (v verdict, known bool, left leftover) {
+	if !r.put {
+		k.foundUpTo = max(k.foundUpTo, r.rev)
+	}
+	if !hasSuffix { // a key with a suffix has only one handle or entry at a time
+		k.setApart(r.rev, caller)
+	}
+	known = r.rev == k.stateOf(r.rev).ticket
+
+	former := *at
+	v = k.joinedAs(caller, r, at)
+	if *at != former {
+		k.updateTicket(former.apart, func(k *sharedKey) { left = k.exit(former.waits, 0, nil) })
+	}
+	return v, known, left
 }
 
 // joinedAs is [ownKey.joined] for a call of the caller. If the ticket is accepted, it gives the call a seat with the ticket's
