@@ -54,6 +54,9 @@ func (k *sharedKey) setApart(rev int64, caller *contexts.Caller) {
 	if k.released != nil && k.released.Rev == rev {
 		apart.released = k.released
 	}
+	if k.claim == rev {
+		apart.claim, k.claim = rev, 0
+	}
 	if k.leftover == rev {
 		apart.leftover, apart.finder = rev, k.finder
 	}
@@ -98,10 +101,10 @@ type joinResponse struct {
 	version int  // of the key, before the join was sent
 }
 
-// judgeJoin makes the decisions of [participant.judgeJoin]. If the call changes its seat, it may leave a ticket to be deleted.
+// judgeJoin makes the decisions of [participant.judgeJoin]. It also returns other tickets that have to be deleted now.
 func (k *sharedKey) judgeJoin(
 	caller *contexts.Caller, r joinResponse, hasSuffix bool, at *seat,
-) (v verdict, known bool, left leftover) {
+) (v verdict, known bool, left []leftover) {
 	if !r.put {
 		k.foundUpTo = max(k.foundUpTo, r.rev)
 	}
@@ -110,10 +113,23 @@ func (k *sharedKey) judgeJoin(
 	}
 	known = r.rev == k.stateOf(r.rev).ticket
 
-	former := *at
+	former, noted := *at, leftover{k.leftover, k.finder}
 	v = k.joinedAs(caller, r, at)
+
+	// A state keeps only its latest leftover, so another tenant's can't stay beside the ticket in use: one of the two would never
+	// be deleted. Judge it as if it had been found after the join.
+	if v == accepted && k.ticket == r.rev && noted.rev != 0 && noted.rev != r.rev && k.mayDiffer(noted.caller) {
+		if k.judgeSeen(noted.caller, noted.rev, (*ownKey).seenInQueue) == mustDelete {
+			left = append(left, noted)
+		}
+	}
+
 	if *at != former {
-		k.updateTicket(former.apart, func(k *sharedKey) { left = k.exit(former.waits, 0, nil) })
+		k.updateTicket(former.apart, func(k *sharedKey) {
+			if l := k.exit(former.waits, 0, nil); l.rev != 0 {
+				left = append(left, l)
+			}
+		})
 	}
 	return v, known, left
 }

@@ -133,6 +133,35 @@ func TestNeighbors_HeldTicketIsNoLeftover(t *testing.T) {
 	})
 }
 
+// The sweeper finds blue's key while the response to red's join, which has put an older ticket, is in flight. Then red gives up.
+func TestNeighbors_LeftoverHidesNoOlderOne(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		outside, _ := b.Client("outside")
+		_, err := outside.Put(t.Context(), "red/"+name+"/holder", "")
+		require.NoError(t, err)
+		s := troubled(b, "shared", func(ctx context.Context, tenant string, isJoin bool, send func() error) error {
+			err := send()
+			if isJoin && tenant == "blue" {
+				<-ctx.Done()
+				return status.FromContextError(ctx.Err()).Err()
+			}
+			if isJoin {
+				time.Sleep(50 * time.Millisecond)
+			}
+			return err
+		})
+
+		red := etcdtest.Go(func() error { return callWithin(60*time.Millisecond, "red", concurrency.NewMutex(s, name).Lock) })
+		time.Sleep(10 * time.Millisecond)
+		require.Error(t, callWithin(10*time.Millisecond, "blue", concurrency.NewMutex(s, name).Lock))
+		require.Error(t, red.Wait(t))
+
+		etcdtest.WaitKeys(t, outside, "blue/", 0)
+		etcdtest.WaitKeys(t, outside, "red/", 1)
+	})
+}
+
 // Each response to blue's join is outdated by a release of another tenant.
 func TestNeighbors_BusyOnesStarveNobody(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {

@@ -42,6 +42,27 @@ func TestSingle_OutdatedJoinSparesTheHoldOfItsHandle(t *testing.T) {
 	})
 }
 
+func TestSingle_ReleasedTicketIsNotResumedBesideItsSuccessor(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		former := troubled(b, "former", jitter)
+		saved := concurrency.NewMutex(former, name)
+		require.NoError(t, saved.Lock(t.Context()))
+		key, rev := saved.Key(), saved.Rev()
+		former.Orphan()
+
+		s, err := concurrency.NewSession(troubled(b, "heir", jitter).Client(), concurrency.WithLease(former.Lease()))
+		require.NoError(t, err)
+		defer s.Orphan()
+		m := concurrency.ResumeMutex(s, name, key, rev)
+		require.NoError(t, m.Unlock(t.Context()))
+		require.NoError(t, m.Lock(t.Context()))
+
+		require.Error(t, concurrency.ResumeMutex(s, name, key, rev).Ctx().Err())
+		require.NoError(t, m.Unlock(t.Context()))
+	})
+}
+
 func TestSingle_CleanupOutlivesTheTokenOfItsCall(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, expiry := b.T(), time.Now().Add(time.Second)
