@@ -29,10 +29,11 @@ var (
 type cluster struct {
 	host     *rpc.Client
 	process  *os.Process
-	admin    *clientv3.Client // without added latency
-	user     string           // empty without authentication
-	password string           // of all users
-	rtt      time.Duration    // added to new connections
+	admin    *clientv3.Client  // without added latency
+	user     string            // empty without authentication
+	password string            // of all users
+	rtt      time.Duration     // added to new connections
+	options  []grpc.DialOption // of new clients
 }
 
 func startCluster(b *testing.B, s Setup) cluster {
@@ -82,7 +83,7 @@ func (c cluster) route(b *testing.B, target string) string {
 
 func (c cluster) client(b *testing.B, opts ...grpc.DialOption) *clientv3.Client {
 	config := etcdtest.ClientConfig()
-	config.DialOptions = rawclient.Own(opts...)
+	config.DialOptions = append(rawclient.Own(opts...), c.options...)
 	config.Username, config.Password = c.user, c.password
 	for _, endpoint := range c.admin.Endpoints() {
 		config.Endpoints = append(config.Endpoints, c.route(b, endpoint))
