@@ -211,11 +211,14 @@ func (k *sharedKey) someHeldBeside(rev int64) (some []heldFor) {
 	return some
 }
 
-// checkLater reads the key of a held ticket in the background, and tells its holders if it is gone.
-func (p participant) checkLater(h *heldTicket) {
-	p.goFor(func(ctx context.Context) {
-		if found, err := p.find(ctx, h.Key); err == nil && found != h.Ticket {
-			p.reportLoss(ctx, h)
-		}
-	})
+// checkLater reads the keys of held tickets in the background, and tells the holders of those that are gone.
+func (p participant) checkLater(tickets []heldFor) {
+	for _, h := range tickets {
+		p := p.singleKey().withCaller(h.caller)
+		p.goFor(func(ctx context.Context) {
+			if found, err := p.find(ctx, h.Key); err == nil && found != h.Ticket {
+				p.reportLoss(ctx, h.heldTicket)
+			}
+		})
+	}
 }

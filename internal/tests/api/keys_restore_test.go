@@ -294,22 +294,42 @@ func TestRestore_WaiterThatGivesUpLeavesNoKey(t *testing.T) {
 	})
 }
 
-// The other handle deletes the restored ticket, which lets a rival in. Nobody has asked for the holder's Ctx.
+// replaceByRestore returns a holder whose ticket a restore has replaced with an older one, behind which a rival waits.
+// Nobody has asked for the holder's Ctx.
+func (s *service) replaceByRestore() (*lockTest, *concurrency.Mutex) {
+	t := s.T()
+	t.Helper()
+	l := &lockTest{name: "lock", session: s.current(), outside: s.outside}
+	holder := l.handle()
+	require.NoError(t, holder.Lock(t.Context()))
+	l.put(t, "lock/rival", clientv3.NoLease)
+	restore := backUp(s.Bubble)
+	require.NoError(t, holder.Unlock(t.Context()))
+	l.delete(t, "lock/rival")
+	require.NoError(t, holder.Lock(t.Context()))
+	restore()
+	s.bump()
+	return l, holder
+}
+
+// The other handle deletes the restored ticket, which lets the rival in.
 func TestRestore_HolderHearsOfALossThatAnotherHandleHasFound(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
-		l := &lockTest{name: "lock", session: s.current(), outside: s.outside}
-		holder := l.handle()
-		require.NoError(t, holder.Lock(t.Context()))
-		l.put(t, "lock/rival", clientv3.NoLease)
-		restore := backUp(s.Bubble)
-		require.NoError(t, holder.Unlock(t.Context()))
-		l.delete(t, "lock/rival")
-		require.NoError(t, holder.Lock(t.Context()))
-		restore()
-		s.bump()
-
+		l, holder := s.replaceByRestore()
 		require.Equal(t, concurrency.ErrLocked, l.handle().TryLock(t.Context()))
 		require.EqualValues(t, unheldRev, holder.Rev())
+	})
+}
+
+// A writer has another key, so it sees the restored ticket only in the queue.
+func TestRestore_WaiterLetsNoRivalInBehindAHoldersBack(t *testing.T) {
+	runService(t, func(t *testing.T, s *service) {
+		l, holder := s.replaceByRestore()
+		key := holder.Key()
+		startBlocked(t, t.Context(), writerOf(l.session, l.name).take)
+		if holder.Rev() != unheldRev {
+			require.Equal(t, key, string(etcdtest.Keys(t, s.outside, l.name)[0].Key), "the head of the queue")
+		}
 	})
 }
 
