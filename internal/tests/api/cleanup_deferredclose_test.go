@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
@@ -213,7 +215,13 @@ func TestDeferredClose_StopsLookingOnceTheJoinHasArrived(t *testing.T) {
 		require.Equal(t, context.Canceled, h.close())
 		h.faults.Reset()
 		time.Sleep(time.Hour)
-		require.Zero(t, h.faults.Count(fault.Get)+h.faults.Count(fault.Txn))
+
+		// If calls share nothing, the read that finds a key with a suffix doesn't show which call's join has arrived.
+		reads := 0
+		if slices.ContainsFunc(guardedKinds, func(k lockKind) bool { return k.name == h.kind.name }) {
+			reads = clientkind.Pick(0, 4)
+		}
+		require.Equal(t, reads, h.faults.Count(fault.Get)+h.faults.Count(fault.Txn))
 	})
 }
 
