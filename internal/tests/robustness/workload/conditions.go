@@ -17,6 +17,7 @@ type Conditions struct {
 	calls    []Span      // in which other calls may fail
 	silences []Span      // in which one of the two connections is silent
 	watches  []Span      // in which streams of watches may be dead or late
+	killings []Span      // in which a stream that a call has for itself may die
 	retries  []Span      // in which the proxy keeps a request, to send it again
 	trips    []roundTrip // in the order of time
 }
@@ -86,6 +87,14 @@ func (c *Conditions) DisturbWatches(s Span) {
 	c.watches = append(c.watches, s)
 }
 
+// KillOwnStreams records that in a span, a stream may be doomed that a call has for itself. That call keeps the stream until
+// it misses an event, however much later. Calls that begin after the span are not affected.
+func (c *Conditions) KillOwnStreams(s Span) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.killings = append(c.killings, s)
+}
+
 // noteRetry records that the proxy keeps a request for a span. The second response takes another round trip.
 func (c *Conditions) noteRetry(s Span) {
 	c.mu.Lock()
@@ -101,11 +110,11 @@ func (c *Conditions) retried(s Span) bool {
 	return s.meets(c.retries)
 }
 
-// deaf reports whether a watch may have been dead or late in a span.
-func (c *Conditions) deaf(s Span) bool {
+// deaf reports whether the watch of a call that began at the given time may have been dead or late in a span.
+func (c *Conditions) deaf(began time.Duration, s Span) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return s.meets(c.watches)
+	return s.meets(c.watches) || Span{began, s.To}.meets(c.killings)
 }
 
 // Silence records that one of the connections is silent in a span, while a request that is sent again gets through.

@@ -83,7 +83,7 @@ func TestJudgeNotice(t *testing.T) {
 	late := func(noticed time.Duration, fault func(*Conditions, Span), during Span) bool {
 		n := oneNode(Plan{Workers: 1}).Nodes[0]
 		fault(n.Conditions, during)
-		return n.judgeNotice("idle", Span{100 * s, noticed}, 10*s) != ""
+		return n.judgeNotice("idle", 50*s, Span{100 * s, noticed}, 10*s) != ""
 	}
 	outage, deadStream := (*Conditions).DisturbAll, (*Conditions).DisturbWatches
 
@@ -94,6 +94,11 @@ func TestJudgeNotice(t *testing.T) {
 	assert.True(t, late(216*s, outage, Span{0, 200 * s}))
 	assert.False(t, late(115*s, deadStream, Span{0, 200 * s}))
 	assert.True(t, late(116*s, deadStream, Span{0, 200 * s}), "reads have to make up for it")
+
+	ownStream := (*Conditions).KillOwnStreams
+	assert.False(t, late(115*s, ownStream, Span{0, 51 * s}), "the call may still have that stream")
+	assert.True(t, late(116*s, ownStream, Span{0, 51 * s}))
+	assert.True(t, late(105*s, ownStream, Span{0, 49 * s}), "the call began later")
 }
 
 func TestOpeningsOfBursts(t *testing.T) {
@@ -132,4 +137,26 @@ func TestTurnOf(t *testing.T) {
 	assert.EqualValues(t, 1, at)
 	_, ok = queue["b"].turnOf(history.Hold{Token: 8})
 	assert.False(t, ok, "the key ahead exists")
+}
+
+// With round trips of a second and a TTL of 10 s, a key may stay for 31 s.
+func TestUnwantedKeys_OfCallsThatMayNotShare(t *testing.T) {
+	const s = time.Second
+	stray := func(seen bool, stays time.Duration, otherFailures ...time.Duration) bool {
+		r := oneNode(Plan{Setup: Setup{Intercepted: seen}})
+		r.audit = &auditor{}
+		h := history.History{
+			{Life: &history.Life{Name: "a", Token: 5, Lease: 1, Created: 100 * s, Deleted: 6, Gone: 100*s + stays}},
+			{Call: &history.Call{Op: "Lock", Name: "a", Lease: 1, Return: 100 * s, Error: "canceled"}},
+		}
+		for _, at := range otherFailures {
+			h = append(h, history.Record{Call: &history.Call{Op: "Lock", Name: "b", Lease: 1, Return: at, Error: "canceled"}})
+		}
+		return len(r.unwantedKeys(h, time.Hour)) > 0
+	}
+	assert.True(t, stray(false, 32*s))
+	assert.False(t, stray(true, 41*s), "its own read may be put off")
+	assert.True(t, stray(true, 42*s))
+	assert.False(t, stray(true, 61*s, 90*s, 110*s), "so may those of two other calls")
+	assert.True(t, stray(true, 42*s, 60*s, 140*s), "those calls failed much earlier or later")
 }

@@ -75,3 +75,17 @@ func TestStuckCalls_AfterALostRequest(t *testing.T) {
 	assert.True(t, stuck("Proclaim", before), "its request was not lost")
 	assert.True(t, stuck("Proclaim", late), "it was stuck before the fault")
 }
+
+func TestStuckCalls_BehindAWrappedWatcher(t *testing.T) {
+	const s = time.Second
+	stuck := func(restored, deleted time.Duration) bool {
+		r := oneNode(Plan{TTLs: []int{6}, Restores: true, Setup: Setup{WrappedWatcher: true}})
+		return len(r.stuckCalls(history.History{
+			{Life: &history.Life{Name: "a", Token: 4, Lease: 1, Revived: true, Created: restored, Deleted: 9, Gone: deleted}},
+			{Call: &history.Call{Op: "Acquire", Name: "a", Lease: 1, Call: 10 * s, Return: time.Minute}},
+		})) > 0
+	}
+	assert.False(t, stuck(15*s, 55*s), "it doesn't know of the key")
+	assert.True(t, stuck(15*s, 40*s), "it went on waiting after the key was deleted")
+	assert.True(t, stuck(5*s, 55*s), "its join has shown the key")
+}

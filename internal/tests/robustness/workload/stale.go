@@ -80,7 +80,7 @@ func (r *Run) staleObservers(h history.History) (found []history.Violation) {
 			}
 
 			unreported := l.unreported(reported[f.stream])
-			if late := f.judgeNotice("stale", unreported, r.observerLimit(f.stream)); late != "" {
+			if late := f.judgeNotice("stale", f.during.From, unreported, r.observerLimit(f.stream)); late != "" {
 				found = append(found, violation(f.lib.Name, "stale", unreported.To,
 					"%v: %s of %q did not report %v since %v, %s", f.who, f.how, f.name, l, l.From, late))
 			}
@@ -135,7 +135,7 @@ func (r *Run) staleStatuses(h history.History) (found []history.Violation) {
 			case strings.HasPrefix(l.value, g.own): // the status does not name its own candidate once the term has ended
 				r.Excused("status")
 			default:
-				if late := g.judgeNotice("status", l.Span, r.observerLimit(0)); late != "" {
+				if late := g.judgeNotice("status", g.running.From, l.Span, r.observerLimit(0)); late != "" {
 					found = append(found, violation(g.lib.Name, "status", l.To,
 						"%v: the status of %q did not say %v since %v, %s", g.who, runElection, l, l.From, late))
 				}
