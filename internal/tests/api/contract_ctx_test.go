@@ -14,6 +14,7 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
 	"example.com/etcd/concurrency/internal/etcdtest/fault"
 )
 
@@ -419,8 +420,9 @@ func TestCtx_PermissionDenied(t *testing.T) {
 		watch := l.faults.BreakWatch(1, rpctypes.ErrPermissionDenied)
 		ctx := l.mutex.Ctx()
 		requireClosed(t, watch.Reached(), "the watch")
-		l.deny(fault.Get)
-		l.deny(fault.Txn)
+		for _, read := range []fault.Kind{fault.Get, fault.Txn} { // that of a call that may not share is repeated as the client
+			l.faults.Refuse(read, clientkind.Pick(1, 2), codes.PermissionDenied, "etcdserver: permission denied")
+		}
 		watch.Open()
 		require.Equal(t, rpctypes.ErrPermissionDenied, cause(t, ctx))
 	})

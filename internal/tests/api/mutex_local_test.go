@@ -302,7 +302,7 @@ func TestLocalMutexWhoseCtxHasEndedIsNotPassedOn(t *testing.T) {
 	inTeam(t, 0, teamTest{t.Name(), func(t *testing.T, m team) {
 		ctx := t.Context()
 		require.NoError(t, m.lock.Lock(ctx))
-		m.faults.Refuse(fault.Get, 1, codes.PermissionDenied, "etcdserver: permission denied")
+		m.faults.Refuse(fault.Get, clientkind.Pick(1, 2), codes.PermissionDenied, "etcdserver: permission denied")
 		m.faults.BrokenWatch(1, rpctypes.ErrNoLeader)
 		require.Equal(t, rpctypes.ErrPermissionDenied, cause(t, m.lock.Ctx()))
 		next := m.asks(t, ctx)
