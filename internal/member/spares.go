@@ -2,7 +2,6 @@ package member
 
 import (
 	"context"
-	"strings"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -18,9 +17,6 @@ import (
 
 // showEvery is the least pause between two showings. It is short enough for tokens that live for only a minute.
 const showEvery = 50 * time.Second
-
-// extensible reports whether there is a token that lives longer if a member sees it. A JWT, with its two dots, does not.
-func extensible(token string) bool { return token != "" && strings.Count(token, ".") != 2 }
 
 // noteUse is called after a response. It has the token shown, at once if the last time is long enough ago.
 func (s *selector) noteUse() {
@@ -38,7 +34,7 @@ func (s *selector) showToken() {
 	s.shown = time.Now()
 	s.used.Store(false)
 	for _, m := range s.members {
-		if token := rawclient.Token(m.conn); extensible(token) && token != m.refused {
+		if token := rawclient.Token(m.conn); rawclient.Extensible(token) && token != m.refused {
 			go s.show(token, m.conn)
 		}
 	}

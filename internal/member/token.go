@@ -40,7 +40,7 @@ type tokenStream struct {
 
 func keepToken(opened grpc.ClientStream, c *call) *tokenStream {
 	s := &tokenStream{ClientStream: opened, call: c}
-	if extensible(c.route.Load().token) {
+	if rawclient.Extensible(c.route.Load().token) {
 		go s.keepPinging(c.route.Load())
 	}
 	return s

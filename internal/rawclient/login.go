@@ -36,6 +36,9 @@ func sharesLogins(client *v3.Client) bool {
 // Token returns the token of a client that [Client.CanLogIn], or "" if it has none at the moment.
 func (c *Client) Token() string { return tokenIn(c.tokens.PerRPCCredentials()) }
 
+// SetToken replaces the token of a client that [Client.CanLogIn].
+func (c *Client) SetToken(token string) { c.tokens.UpdateAuthToken(token) }
+
 // LogIn replaces the client's token, as the client does after a server has rejected it.
 func (c *Client) LogIn(ctx context.Context) error {
 	resp, err := c.client.Authenticate(ctx, c.client.Username, c.client.Password)

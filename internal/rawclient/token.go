@@ -3,6 +3,7 @@ package rawclient
 import (
 	"context"
 	"reflect"
+	"strings"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
@@ -17,6 +18,9 @@ type tokenCredentials interface {
 
 // Token returns the auth token that etcd's client sends on one of gRPC's subchannels, or "".
 func Token(conn subConn) string { return tokenIn(etcdsAmong(subConnCredentials.of(conn))) }
+
+// Extensible reports whether there is a token that lives longer if a member sees it. A JWT, with its two dots, does not.
+func Extensible(token string) bool { return token != "" && strings.Count(token, ".") != 2 }
 
 // subConn stands for balancer.SubConn, whose package only programs with the failover options may depend on.
 type subConn interface {

@@ -13,14 +13,15 @@ import (
 // requests can wait for its token, and its user must not replace it for being slow.
 
 // errNoNewToken tells the requests that have waited for a stream that they have to log in themselves.
-var errNoNewToken = errors.New("concurrency: a stream was opened without a login")
+var errNoNewToken = errors.New("concurrency: a stream has left the client without a new auth token")
 
 // OpenStream calls open, unless the servers have just refused the password. The stream lasts until ctx ends, which
-// it has to do eventually. If it ends during a login, OpenStream returns and leaves open running.
-func OpenStream[S any](ctx context.Context, c *Client, open func(context.Context) (S, error)) (stream S, err error) {
+// it has to do eventually. If it ends during a login, OpenStream returns and leaves open running. For keepToken, see
+// [Client.WithLogins].
+func OpenStream[S any](ctx context.Context, c *Client, keepToken bool, open func(context.Context) (S, error)) (stream S, err error) {
 	err = c.UnlessRefused(ctx, func() (err error) {
 		if c.CanLogIn() {
-			stream, err = openWithLogin(ctx, c, open)
+			stream, err = openWithLogin(ctx, c, keepToken && !c.Disconnected(), open)
 		} else {
 			stream, err = open(ctx)
 		}
@@ -30,7 +31,7 @@ func OpenStream[S any](ctx context.Context, c *Client, open func(context.Context
 }
 
 // openWithLogin is OpenStream for a client with a password.
-func openWithLogin[S any](ctx context.Context, c *Client, open func(context.Context) (S, error)) (none S, _ error) {
+func openWithLogin[S any](ctx context.Context, c *Client, keepToken bool, open func(context.Context) (S, error)) (none S, _ error) {
 	// No member works on a login that waits for a connection, so until then it may be given up.
 	c.AwaitConnection(ctx)
 	if err := ctx.Err(); err != nil {
@@ -44,10 +45,13 @@ func openWithLogin[S any](ctx context.Context, c *Client, open func(context.Cont
 		context.AfterFunc(ctx, stop)
 
 		before := c.Token()
-		stream, err = open(ctx)
+		err = c.WithLogins(keepToken, func() (err error) {
+			stream, err = open(ctx)
+			return err
+		})
 		opened <- err
 		if err == nil && c.Token() == before {
-			// The program may have replaced the interceptor that logs in.
+			// The token was kept, or the program has replaced the interceptor that logs in.
 			return nil, errNoNewToken
 		}
 		return nil, err

@@ -2,26 +2,32 @@ package watch
 
 import (
 	"context"
+	"sync/atomic"
+	"time"
 
 	v3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/metadata"
 
 	"example.com/etcd/concurrency/internal/contexts"
+	"example.com/etcd/concurrency/internal/retry"
 )
 
 // wrapped is the transport of a client whose Watcher the program has replaced, for example to add
 // tracing. It needs a goroutine for each watch. It does not notice a lost connection, because
 // etcd's client resumes the watches.
 type wrapped struct {
+	conn    *retry.Client
 	watcher v3.Watcher
 	md      metadata.MD // selects the gRPC stream (streamKeyFromCtx in client/v3's watch.go)
+	opened  atomic.Bool // a call of Watch has returned, so the gRPC stream has had its login
 }
 
-func (w wrapped) watch(s spec, handle func(v3.WatchResponse)) (cancel func()) {
+func (w *wrapped) watch(s spec, handle func(v3.WatchResponse)) (cancel func()) {
 	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(contexts.CallerOf(s.ctx).Values(), w.md))
 	opts := append([]v3.OpOption{v3.WithRev(s.from), v3.WithCreatedNotify()}, s.opts...)
 	go func() {
-		responses := w.watcher.Watch(ctx, s.key, opts...) // blocks until a server has responded
+		responses, stop := w.create(ctx, s.key, opts)
+		defer stop()
 		for {
 			select {
 			case resp, open := <-responses:
@@ -37,4 +43,23 @@ func (w wrapped) watch(s spec, handle func(v3.WatchResponse)) (cancel func()) {
 		}
 	}()
 	return cancel
+}
+
+// loginGrace is how long a canceled watch waits for the login of its stream.
+const loginGrace = 10 * time.Second
+
+// create calls Watch, which blocks until a server has responded. The caller calls stop when ctx has ended.
+func (w *wrapped) create(ctx context.Context, key string, opts []v3.OpOption) (responses v3.WatchChan, stop func()) {
+	if w.opened.Load() || !w.conn.CanLogIn() {
+		return w.watcher.Watch(ctx, key, opts...), func() {}
+	}
+
+	// A canceled Watch returns at once, but its login goes on, and would replace the token after WithLogins has put it back.
+	ctx, stop = contexts.WithGrace(ctx, loginGrace)
+	_ = w.conn.WithLogins(true, func() error { // errors arrive as responses
+		responses = w.watcher.Watch(ctx, key, opts...)
+		return nil
+	})
+	w.opened.Store(true)
+	return responses, stop
 }
