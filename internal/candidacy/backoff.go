@@ -21,8 +21,9 @@ func (b *backoff) next() time.Duration {
 	return retry.Jitter(b.last)
 }
 
-func (b *backoff) noteTerm(length time.Duration) {
-	if length >= longTerm {
+// noteTerm resets the backoff after a term that was long, or whose work has succeeded and not returned at once.
+func (b *backoff) noteTerm(length time.Duration, result error) {
+	if length >= longTerm || length >= briefTerm && result == nil {
 		b.last = 0
 	}
 }

@@ -147,6 +147,21 @@ func TestWithRestart_BackoffGrowsUntilALongTerm(t *testing.T) {
 	})
 }
 
+func TestWithRestart_SteppingDownDoesNotGrowTheBackoff(t *testing.T) {
+	t.Parallel()
+	for result, want := range map[error][]float64{nil: {1, 1, 1, 1}, errWork: {1, 2, 4, 8}} {
+		virtualElectionTest(t, func(t *testing.T, b *electionFixture) {
+			r := playTerms(t, b.client, len(want), func(context.Context, *concurrency.Election) error {
+				time.Sleep(time.Second)
+				return result
+			})
+			for i, most := range want {
+				require.InDelta(t, most*3/4, r.pauses[i].Seconds(), most/4+0.05, r.pauses)
+			}
+		})
+	}
+}
+
 func TestWithRestart_ReportsAfterTheResignation(t *testing.T) {
 	t.Parallel()
 	virtualElectionTest(t, func(t *testing.T, b *electionFixture) {
