@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency/internal/retry"
@@ -34,4 +35,31 @@ func TestAKeyThatWasWrittenIsNotRead(t *testing.T) {
 		return context.Canceled
 	})
 	require.Equal(t, context.Canceled, err)
+}
+
+// compacting is a KV that has only its latest revision.
+type compacting struct{ present }
+
+func (c compacting) Get(ctx context.Context, key string, opts ...v3.OpOption) (*v3.GetResponse, error) {
+	if v3.OpGet(key, opts...).Rev() != 0 {
+		return nil, rpctypes.ErrCompacted
+	}
+	return c.present.Get(ctx, key, opts...)
+}
+
+func TestAPatientTransactionOutlastsCompactions(t *testing.T) {
+	client := v3.NewCtxClient(t.Context())
+	client.KV = compacting{}
+	o := Options{Ctx: t.Context(), Level: Serializable, Patient: true, Conn: retry.NewClient(client), Contention: new(Contention)}
+	attempts := 0
+	_, err := Run(client, func(a *Attempt) error {
+		attempts++
+		a.Get("first")
+		if attempts <= maxLostRevisions {
+			a.Get("second")
+		}
+		return nil
+	}, o)
+	require.NoError(t, err)
+	require.Equal(t, maxLostRevisions+1, attempts)
 }

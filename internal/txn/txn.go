@@ -123,9 +123,22 @@ func Run(client *v3.Client, apply func(*Attempt) error, o Options) (*v3.TxnRespo
 	}
 }
 
+// maxLostRevisions is how many attempts in a row may lose their revision, unless Options.MaxConflicts or Options.Patient is
+// set. A function that takes longer than etcd keeps revisions would otherwise run for ever.
+const maxLostRevisions = 5
+
 // finish counts the attempt, which has ended with err, and reports it to OnAttempt. It returns ErrConflict with
-// the keys if there have been too many conflicts, and otherwise err.
+// the keys if there have been too many conflicts, etcd's error after maxLostRevisions, and otherwise err.
 func (a *Attempt) finish(err error) error {
+	if a.revisionLost == nil {
+		a.lostRevisions = 0
+	} else {
+		a.lostRevisions++
+	}
+	if err == errConflict && a.lostRevisions >= maxLostRevisions && a.options.MaxConflicts == 0 && !a.options.Patient {
+		err = a.revisionLost
+	}
+
 	a.attempts++
 	a.report.Number, a.report.Err = a.attempts, err
 	a.report.Paused += a.blocked
