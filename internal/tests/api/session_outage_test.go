@@ -53,9 +53,9 @@ func TestNewSession_WaitsOutAnOutage(t *testing.T) {
 	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, network := remote(b)
-		warnings, given := warningsOf(c), granted(t, c, 3600)
+		warnings := warningsOf(c)
 		network.Stall(10 * time.Minute)
-		calls := []*etcdtest.Call{opens(c, concurrency.WithTTL(10), concurrency.WithLease(given))}
+		var calls []*etcdtest.Call
 		for range 20 {
 			calls = append(calls, opens(c, concurrency.WithTTL(10)))
 		}
@@ -71,6 +71,33 @@ func TestNewSession_WaitsOutAnOutage(t *testing.T) {
 		}
 		require.InDelta(t, 9, len(warnings()), 1, "about one a minute, for all calls together")
 	})
+}
+
+// Upstream sends no request for a given lease, so programs pass their deadline only to the calls that follow.
+func TestNewSession_GivesUpOnAGivenLease(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		unanswered fault.Kind
+		ttl        int
+		want       time.Duration
+	}{
+		"after the requested TTL":    {fault.TimeToLive, 10, 10 * time.Second},
+		"after a minute at most":     {fault.TimeToLive, 3600, time.Minute},
+		"also at its second request": {fault.Txn, 3600, time.Minute},
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				t, c, _, f := interceptedRemote(b)
+				given := granted(t, c, 3600)
+				defer f.HoldAll(test.unanswered).Open()
+				call := opens(c, concurrency.WithTTL(test.ttl), concurrency.WithLease(given))
+
+				b.Sleep(test.want - time.Second)
+				require.True(t, call.Running())
+				require.ErrorIs(t, within(t, 2*time.Second, func() error { return call.Wait(t) }), context.DeadlineExceeded)
+			})
+		})
+	}
 }
 
 func TestNewSession_StopsWaitingAtOnce(t *testing.T) {

@@ -3,10 +3,8 @@ package workload
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"example.com/etcd/concurrency"
@@ -21,11 +19,10 @@ import (
 // other calls.
 const Outlasted = "a waiter outlasts its deadline"
 
-// checkOpening checks that NewSession has neither given up in an outage, nor waited for long after it. One attempt takes up
-// to c.due, and the one that a fault has hit may be followed by another.
+// checkOpening checks that NewSession has neither given up on a new lease in an outage, nor waited for long after it. One
+// attempt takes up to c.due, and the one that a fault has hit may be followed by another.
 func (w *worker) checkOpening(c call, r history.Call, err error) {
-	notRenewed := c.adopts && strings.Contains(fmt.Sprint(err), "renewed its lease") // which it must not keep alive
-	w.expect("error", !isOutage(err) || notRenewed, "NewSession has given up in an outage: %v", err)
+	w.expect("error", !isOutage(err) || c.adopts, "NewSession has given up in an outage: %v", err)
 
 	during := Span{r.Call, r.Return}
 	w.atTheEnd(func() {
