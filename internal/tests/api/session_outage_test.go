@@ -100,6 +100,43 @@ func TestNewSession_GivesUpOnAGivenLease(t *testing.T) {
 	}
 }
 
+func TestNewSession_FailsWithoutALeaderIfAskedTo(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		asked, given bool
+		ttl          int
+		leaderless   time.Duration
+		want         error
+	}{
+		"a new lease":   {asked: true, leaderless: time.Hour, want: rpctypes.ErrNoLeader},
+		"a given lease": {asked: true, given: true, leaderless: time.Hour, want: rpctypes.ErrNoLeader},
+		"a short TTL":   {asked: true, ttl: 2, leaderless: time.Hour, want: rpctypes.ErrNoLeader},
+		"an election":   {asked: true, leaderless: 2 * time.Second},
+		"not asked":     {ttl: 5, leaderless: 20 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				t, c, network := remote(b)
+				opts := []concurrency.SessionOption{concurrency.WithTTL(test.ttl)}
+				if test.asked {
+					opts = append(opts, concurrency.WithContext(clientv3.WithRequireLeader(t.Context())))
+				}
+				if test.given {
+					opts = append(opts, concurrency.WithLease(granted(t, c, 60)))
+				}
+				network.Set("refused-NoLeader", 1)
+				defer network.Calm()
+				defer time.AfterFunc(test.leaderless, network.Calm).Stop()
+
+				require.Equal(t, test.want, opens(c, opts...).Wait(t))
+				if test.want != nil {
+					require.Less(t, b.Now(), 10*time.Second)
+				}
+			})
+		})
+	}
+}
+
 func TestNewSession_StopsWaitingAtOnce(t *testing.T) {
 	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
