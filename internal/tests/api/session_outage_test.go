@@ -252,3 +252,40 @@ func TestNewSession_DoesNotWaitIfLeasesEndAtOnce(t *testing.T) {
 		require.ErrorContains(t, opens(c, concurrency.WithTTL(10), concurrency.WithSafetyMargin(9*time.Second)).Wait(t), "renewed its lease")
 	})
 }
+
+// A trace keeps state for a session from its first event until Ended.
+func TestNewSession_ReportsNoEventOfASessionThatNeverOpens(t *testing.T) {
+	t.Parallel()
+	for name, open := range map[string]func(*virtual.Bubble, *record){
+		"the lease expires before its first renewal": func(b *virtual.Bubble, r *record) {
+			t, c, _, f := interceptedRemote(b)
+			given := granted(t, c, 10)
+			b.Sleep(8 * time.Second)
+			f.Before(fault.KeepAliveOnce, 1, func() { time.Sleep(4 * time.Second) })
+			f.Before(fault.KeepAliveOnce, 2, func() { time.Sleep(4 * time.Second) })
+			err := opens(c, r.option(), concurrency.WithLease(given), concurrency.WithSafetyMargin(3*time.Second)).Wait(t)
+			require.Equal(t, rpctypes.ErrLeaseNotFound, err)
+		},
+		"the renewals are too slow": func(b *virtual.Bubble, r *record) {
+			t, c, network := remote(b)
+			given := granted(t, c, 10)
+			network.SetRoundTrip(virtual.RoundTrip{Min: 2 * time.Second, Max: 2 * time.Second})
+			require.Error(t, opens(c, r.option(), concurrency.WithLease(given), concurrency.WithSafetyMargin(9*time.Second)).Wait(t))
+		},
+		"the session only observes": func(b *virtual.Bubble, r *record) {
+			t, c, _ := remote(b)
+			require.NoError(t, opens(c, r.option(), concurrency.WithLease(-1)).Wait(t))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				var r record
+				open(b, &r)
+				etcdtest.Settle()
+				for _, hook := range []string{"Opened", "Renewed", "Ended"} {
+					require.Empty(b.T(), r.of(hook), hook)
+				}
+			})
+		})
+	}
+}

@@ -17,7 +17,6 @@ var lifecycles = []string{
 	"Requested Acquired Released",
 	"Requested Acquired Lost",
 	"Opened Ended",
-	"Ended", // its first renewal has found the lease gone
 }
 
 // A hookLog has the hooks that were called for each acquisition and each session.
