@@ -64,14 +64,6 @@ func (l *Lease) cancelWork() {
 	l.background.cancel()
 }
 
-// cancelWorkAfter lets work start and run for the duration d.
-func (l *Lease) cancelWorkAfter(d time.Duration) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.background.init()
-	time.AfterFunc(d, l.background.cancel)
-}
-
 // awaitWork waits for the work that cancelWork has canceled.
 func (l *Lease) awaitWork() { l.background.running.Wait() }
 
@@ -105,6 +97,13 @@ func (l *Lease) EndUse() {
 			l.idle = nil
 		}
 	}
+}
+
+// inUse reports whether the lease has a user; see [Lease.BeginUse].
+func (l *Lease) inUse() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.users > 0
 }
 
 // awaitUnused waits up to the timeout until the lease has no user.

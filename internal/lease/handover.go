@@ -10,6 +10,12 @@ func (l *Lease) Disclose() {
 		return
 	}
 
+	l.mu.Lock()
+	if l.stopRevoking != nil {
+		l.stopRevoking()
+	}
+	l.mu.Unlock()
+
 	// CloseAndLetExpire has let the work go on only because nobody else knew the lease.
 	if l.Closed() && l.MayBeHandedOn() {
 		l.cancelWork()
