@@ -161,3 +161,30 @@ func TestCloseInAnOutage_RevokesWithTheValuesOfTheSession(t *testing.T) {
 		require.Empty(t, leases.Leases)
 	})
 }
+
+// The auth token expires during the outage.
+func TestCloseInAnOutage_CostsLittleInAnHour(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, admin, _ := remote(b)
+		require.NoError(t, etcdtest.EnableAuth(t.Context(), admin, "secret", nil))
+		c, meter := meteredClient(b, "root", "secret")
+		var sessions []*concurrency.Session
+		for range 50 {
+			sessions = append(sessions, session(t, c))
+		}
+		for _, s := range sessions {
+			time.AfterFunc(time.Second, func() { s.Close() })
+		}
+		meter.take()
+		require.NoError(t, b.Restart(time.Hour))
+
+		time.Sleep(3 * time.Second)
+		cost := meter.take()
+		require.LessOrEqual(t, cost.logins, 5)
+		require.Less(t, cost.requests, 50*len(sessions), "about 30 for each, of which most are hedges during the outage")
+		leases, err := c.Leases(t.Context())
+		require.NoError(t, err)
+		require.Empty(t, leases.Leases)
+	})
+}
