@@ -10,7 +10,7 @@ import (
 
 // outlasting selects the work whose calls wait out an outage.
 func outlasting(name string) bool {
-	return workload.Group("outage")(name) || name == "lock/lock" || name == "election/campaign"
+	return workload.Group("outage")(name) || name == "lock/lock" || name == "lock/locker" || name == "election/campaign"
 }
 
 // blackOut makes a world in which patient calls wait behind long holds, while outages end their sessions. In half of the

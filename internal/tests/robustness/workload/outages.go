@@ -7,13 +7,15 @@ import (
 	"slices"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/lease"
 	"example.com/etcd/concurrency/internal/rawclient"
 	"example.com/etcd/concurrency/internal/tests/robustness/history"
 )
 
-// This file checks the calls that wait out an outage: NewSession, Mutex.Lock and Election.Campaign.
+// This file checks the calls that wait out an outage: NewSession, Mutex.Lock, Election.Campaign and the Lock of a Locker.
 
 // Outlasted is what the report counts among the faults when a call has waited for longer than the loss of a session allows
 // other calls.
@@ -63,8 +65,14 @@ func isOutage(err error) bool {
 
 // mayOutlast reports whether a call whose session was lost has to wait for etcd before it fails.
 func (w *worker) mayOutlast(c call) bool {
-	likeUpstream := c.op == "Campaign" || c.op == "Lock" && !c.turn
+	likeUpstream := c.op == "Campaign" || c.op == "Locker.Lock" || c.op == "Lock" && !c.turn
 	return likeUpstream && !w.session.lent && errors.Is(context.Cause(w.session.Ctx()), concurrency.ErrDeadline)
+}
+
+// expiredDuring reports whether err says that a session was lost during the call. If it was lost before, the error of a Locker
+// matches both.
+func expiredDuring(err error) bool {
+	return errors.Is(err, concurrency.ErrSessionExpired) && !errors.Is(err, rpctypes.ErrLeaseNotFound)
 }
 
 // checkOutlasting checks a call whose session has passed its deadline at the given time. It may wait for a read, and then
@@ -76,7 +84,7 @@ func (w *worker) checkOutlasting(c call, r history.Call, lost time.Duration, err
 	}
 
 	switch {
-	case !errors.Is(err, concurrency.ErrSessionExpired):
+	case !expiredDuring(err):
 	case !w.Plan.knowsKeys() || w.mayBeRefused():
 		w.Excused("early")
 	default:

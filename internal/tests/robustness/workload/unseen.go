@@ -53,7 +53,8 @@ func (w *worker) waitUnseen(ctx context.Context) {
 		w.pinEarly(ctx, u)
 	}
 
-	kinds := []func(*worker, context.Context, *unseen){(*worker).lockUnseen, (*worker).campaignUnseen}
+	lockWaits := []func(*worker, context.Context, *unseen){(*worker).lockUnseen, (*worker).lockerUnseen}
+	kinds := []func(*worker, context.Context, *unseen){pick(w.rnd, lockWaits), (*worker).campaignUnseen}
 	waits := make(chan func(*worker, context.Context, *unseen), len(kinds))
 	for _, i := range w.rnd.Perm(len(kinds))[:1+w.rnd.IntN(len(kinds))] {
 		waits <- kinds[i]
@@ -183,6 +184,22 @@ func (w *worker) lockUnseen(ctx context.Context, u *unseen) {
 	}
 }
 
+// lockerUnseen lets a few goroutines wait with a Locker.
+func (w *worker) lockerUnseen(ctx context.Context, u *unseen) {
+	name := w.anyLock()
+	l := concurrency.NewLocker(u.Session, name)
+	w.concurrently(1+w.rnd.IntN(3), func(sibling *worker) {
+		if !sibling.awaitUnseen(context.Background(), u, call{op: "Locker.Lock", name: name}, sibling.unlessPanic(name, l.Lock)) {
+			return
+		}
+		s := sibling.session
+		end := sibling.exclude(s, name)
+		sibling.holdLocker(ctx, s, name)
+		end()
+		_ = sibling.callLocker("Locker.Unlock", name, s, l.Unlock)
+	})
+}
+
 func (w *worker) campaignUnseen(ctx context.Context, u *unseen) {
 	name := w.anyElection()
 	e := concurrency.NewElection(u.Session, name)
@@ -197,13 +214,12 @@ type fenced interface {
 	Rev() int64
 }
 
-// acquireUnseen makes a call that waits. If that succeeds, it holds for a while, and returns true.
-func (w *worker) acquireUnseen(ctx context.Context, u *unseen, c call, acquire func(context.Context) error, by fenced) bool {
+// awaitUnseen makes a call that waits. If that succeeds, it gives the worker the session, and returns true.
+func (w *worker) awaitUnseen(ctx context.Context, u *unseen, c call, acquire func(context.Context) error) bool {
 	first, began := undisclosedLease(u.Session), w.Now()
-	c.limit = w.patience()
 	err := w.call(ctx, c, acquire)
 	u.recordUses(w, c.name, began, err)
-	if errors.Is(err, concurrency.ErrSessionExpired) {
+	if expiredDuring(err) {
 		w.checkNotReplaced(u, c)
 	}
 	if err != nil {
@@ -211,11 +227,22 @@ func (w *worker) acquireUnseen(ctx context.Context, u *unseen, c call, acquire f
 	}
 
 	w.session = u.reveal(w)
-	o := w.owning(w.session, c.name, by.Rev(), by)
-	w.checkAlive(c, o)
 	if w.session.lease != first {
 		w.note(HeldReplaced)
 	}
+	return true
+}
+
+// acquireUnseen is [worker.awaitUnseen] with a handle, by which it then holds for a while.
+func (w *worker) acquireUnseen(ctx context.Context, u *unseen, c call, acquire func(context.Context) error, by fenced) bool {
+	began := w.Now()
+	c.limit = w.patience()
+	if !w.awaitUnseen(ctx, u, c, acquire) {
+		return false
+	}
+
+	o := w.owning(w.session, c.name, by.Rev(), by)
+	w.checkAlive(c, o)
 	w.recordGrant(o, began)
 	if w.Plan.Patient && w.oneIn(4) { // for so long that only the TTL ends the wait of the others after an outage
 		w.habit = &habit{hold: 6 * w.Plan.LongestTTL(), limit: w.patience(), leisurely: true}
