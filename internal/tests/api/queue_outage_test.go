@@ -2,14 +2,18 @@ package api_test
 
 import (
 	"context"
+	"math"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
+	"example.com/etcd/concurrency/internal/etcdtest/fault"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -196,6 +200,29 @@ func TestOutage_ResignWithdrawsTheWaiter(t *testing.T) {
 
 		require.NoError(t, within(t, time.Millisecond, func() error { return e.Resign(t.Context()) }))
 		require.Equal(t, concurrency.ErrSessionExpired, campaign.Wait(t))
+	})
+}
+
+func TestOutage_WaiterThatRequiresALeader(t *testing.T) {
+	t.Parallel()
+	ask := func(t *testing.T, s *standby) *etcdtest.Call {
+		return startBlocked(t, clientv3.WithRequireLeader(t.Context()), s.ask)
+	}
+	t.Run("waits for a member to respond", func(t *testing.T) {
+		eachStandby(t, func(t *testing.T, s *standby) {
+			call := ask(t, s)
+			s.cutOff()()
+			etcdtest.RequireBlocked(t, call)
+		})
+	})
+	t.Run("does not wait for a quorum", func(t *testing.T) {
+		eachStandby(t, func(t *testing.T, s *standby) {
+			call := ask(t, s)
+			s.faults.Refuse(fault.Get, math.MaxInt32, codes.Unavailable, rpctypes.ErrNoLeader.Error())
+			s.cutOff()
+			require.Equal(t, concurrency.ErrSessionExpired, promptly(t, call))
+			etcdtest.RequireBlocked(t, s.call)
+		})
 	})
 }
 
