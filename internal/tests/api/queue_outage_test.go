@@ -189,6 +189,20 @@ func TestOutage_WaiterCanBeInterrupted(t *testing.T) {
 	}
 }
 
+func TestOutage_CandidateThatIsClosedHasLeft(t *testing.T) {
+	t.Parallel()
+	eachStandby(t, func(t *testing.T, s *standby) {
+		s.cutOff()()
+		require.NoError(t, s.session.Close())
+		require.Equal(t, concurrency.ErrSessionExpired, s.returns(t))
+		if s.election == nil {
+			require.Empty(t, s.trace.of("Finished"))
+		} else {
+			require.NoError(t, s.trace.one(t, "Finished").line.Err)
+		}
+	})
+}
+
 func TestOutage_ResignWithdrawsTheWaiter(t *testing.T) {
 	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
