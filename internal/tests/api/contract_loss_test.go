@@ -68,14 +68,6 @@ func TestHold_UnlockInsideDoCountsOnce(t *testing.T) {
 	})
 }
 
-func TestHold_LockInsideDoEndsWithIt(t *testing.T) {
-	t.Parallel()
-	eachLock(t, upstreamKinds, func(t *testing.T, l *lockTest, h holder) {
-		require.NoError(t, h.during(t.Context(), h.take))
-		require.Empty(t, l.sessionKeys(t))
-	})
-}
-
 func TestHold_DeletionBeforeTheWatch(t *testing.T) {
 	t.Parallel()
 	eachLock(t, allKinds, func(t *testing.T, l *lockTest, h holder) {

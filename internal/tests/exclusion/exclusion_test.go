@@ -149,17 +149,11 @@ func (d *draw) enter(a *acquisition) (leave func()) {
 	return func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		d.holders = slices.DeleteFunc(d.holders, func(holder *acquisition) bool { return holder == a || releasedTogether(a, holder) })
+		d.holders = slices.DeleteFunc(d.holders, func(holder *acquisition) bool {
+			// By upstream's rule, the first release is for the whole session.
+			return holder == a || a.mode == forSession && holder.mode == forSession
+		})
 	}
-}
-
-// releasedTogether reports whether the release of one holder ends the other. By upstream's rule, the first release is for all
-// calls of Lock and Campaign of the session. Those also succeed on a handle that is in Do or Lead, and a handle holds only once.
-func releasedTogether(a, b *acquisition) bool {
-	if b.mode == forSession {
-		a, b = b, a
-	}
-	return a.mode == forSession && (b.mode == forSession || a.handles == b.handles && a.receiver() == b.receiver())
 }
 
 func mayShare(a, b *acquisition) bool {

@@ -2,7 +2,6 @@ package exclusion
 
 import (
 	"context"
-	"strings"
 	"sync"
 
 	"example.com/etcd/concurrency"
@@ -49,12 +48,6 @@ type way struct {
 	name string
 	mode mode
 	do   func(ctx context.Context, h *handles, work job) error
-}
-
-// receiver returns the type whose method the way calls.
-func (w way) receiver() string {
-	receiver, _, _ := strings.Cut(w.name, ".")
-	return receiver
 }
 
 type job = func(context.Context) error
