@@ -60,10 +60,10 @@ func TestAccessors_AreHarmlessWithoutTheLock(t *testing.T) {
 			eachLock(t, handleKinds, func(t *testing.T, l *lockTest, h holder) {
 				lost := end(t, l, h)
 				switch {
-				case l.kind.name == electionKind.name:
-					require.Empty(t, h.Key(), "as upstream documents")
 				case lost != "":
 					require.Equal(t, lost, h.Key())
+				case l.kind.name == electionKind.name:
+					require.Empty(t, h.Key(), "as upstream documents")
 				default:
 					require.Equal(t, unheldKey, h.Key())
 				}

@@ -515,6 +515,7 @@ func requireNoRev(t *testing.T, h holder) {
 	if _, election := h.accessors.(*concurrency.Election); !election {
 		require.EqualValues(t, unheldRev, h.Rev())
 	} else {
-		require.Empty(t, h.Key())
+		guard := h.owns()
+		require.Zero(t, guard.GetCompare().GetCreateRevision())
 	}
 }

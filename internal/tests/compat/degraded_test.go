@@ -220,16 +220,16 @@ func keepsLostKey(e *env) error {
 	return nil
 }
 
-func saysLostLeadership(e *env) error {
+func keepsLostLeadership(e *env) error {
 	p := e.party(partyOptions{ttl: 6})
 	election := p.session.NewElection(e.name)
 	e.must(election.Campaign(e.Context(), "value"))
-	term := election.Rev()
+	led, term := election.Key(), election.Rev()
 	p.revoke()
 	if !closes(p.session.Done(), 30*time.Second) {
 		return errors.New("the session lives")
 	}
-	if key, rev := election.Key(), election.Rev(); key != "" || rev != term {
+	if key, rev := election.Key(), election.Rev(); key != led || rev != term {
 		return errors.New("the key is " + strconv.Quote(key) + ", the revision " + strconv.FormatInt(rev, 10))
 	}
 	return nil

@@ -100,9 +100,9 @@ var lockRows = []row{
 		{name: "wait", run: silentWait, on: realServer, paths: remotePaths, form: eitherForm, upstream: "still waiting"},
 		{name: "Observe", run: silentObserver, on: realServer, paths: remotePaths, form: candidacy, upstream: "still waiting"},
 	}},
-	{"L21", "after a loss, a Mutex keeps its Key, and that of an Election is empty", []part{
+	{"L21", "after a loss, a handle keeps its Key, and an Election its Rev", []part{
 		{name: "lock", run: keepsLostKey, on: virtualServer, paths: remotePaths},
-		{name: "leadership", run: saysLostLeadership, form: candidacy, upstream: "the key is"},
+		{name: "leadership", run: keepsLostLeadership, form: candidacy},
 	}},
 	{"L22", "the session has ended when an error says so", []part{
 		{name: "Lock", run: endedWhenTold, form: eitherForm, upstream: "Done stays open"},

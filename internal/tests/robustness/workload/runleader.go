@@ -210,7 +210,7 @@ func (c *candidacy) holdLeadership(running, ctx context.Context, e *concurrency.
 		guards: guardsOf(e), deadline: e.Session().Deadline, margin: c.margin,
 	}
 	switch {
-	case e.Key() != "":
+	case claims(e):
 		o = o.within(ctx, c.ttl)
 		c.hold(ctx, o)
 		c.stopSlowly(running, o)
