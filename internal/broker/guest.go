@@ -21,13 +21,20 @@ import (
 // errTryAlone is the error with which a call leaves the backlog to become a guest.
 var errTryAlone = errors.New("only etcd knows whether the lock is taken")
 
-// dismissOverdue fails the overdue calls in the backlog with [errTryAlone], and reports whether there were any.
+// dismissOverdue fails an overdue call in the backlog with [errTryAlone], and reports whether it has.
 func (s *scheduler) dismissOverdue() bool {
 	// A guest would mistake the ticket of a leaving place for that of a competing call.
 	if s.backlog.overdue.Len() == 0 || s.anyPlace(leaving) {
 		return false
 	}
-	s.fail(s.backlog.overdue.Front().Value.(*call), errTryAlone)
+
+	// Guests would race with our places for their permits, and each loser would put a key and delete it again. So a tenant whose
+	// requests are held up delays the tries of others. The guests of a second tenant still race with each other.
+	c := s.backlog.overdue.Front().Value.(*call)
+	if c.Rule.Limit > 0 && (s.anyPlace(joining) || len(s.releasing) > 0) {
+		return false
+	}
+	s.fail(c, errTryAlone)
 	return true
 }
 

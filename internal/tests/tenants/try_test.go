@@ -78,6 +78,33 @@ func TestTry_ManyTenantsAtOnce(t *testing.T) {
 	})
 }
 
+func TestTry_BurstForPermitsCostsARequestEach(t *testing.T) {
+	const calls, permits = 200, 20
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		var requests, won atomic.Int64
+		p := newProcess(b, "shared", grpc.WithChainUnaryInterceptor(countKV(&requests)))
+		p.network.SetRoundTrip(virtual.RoundTrip{Min: 45 * time.Millisecond, Max: 55 * time.Millisecond})
+
+		var all sync.WaitGroup
+		for range calls {
+			all.Go(func() {
+				err := p.lock(name, tries, concurrency.Permits(permits)).do(t.Context(), func(context.Context) error {
+					won.Add(1)
+					time.Sleep(3 * time.Second)
+					return nil
+				})
+				if err != nil {
+					assert.ErrorIs(t, err, concurrency.ErrLocked)
+				}
+			})
+		}
+		all.Wait()
+		require.EqualValues(t, permits, won.Load())
+		require.LessOrEqual(t, requests.Load(), int64(calls+3*permits), "a holder also joins again, is audited, and releases")
+	})
+}
+
 // evictUnnoticed deletes the keys of the name. The process has to have a [deafWatcher].
 func evictUnnoticed(b *virtual.Bubble, prefix string) {
 	time.Sleep(time.Second) // so that the first audit is over
