@@ -2,6 +2,7 @@ package tenants
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -23,14 +25,38 @@ import (
 var errRateLimit = status.Error(codes.ResourceExhausted, "rate limit")
 
 func TestSweeper_RefusedJoinCostsOneRead(t *testing.T) {
-	eachGate(t, errRateLimit, func(t *testing.T, g *gate, l lock) {
-		require.NoError(t, l.do(g.user(), noWork)) // a Locks opens its session
-		g.shut.Store(true)
-		g.requests.Store(0)
+	for kind, refusal := range map[string]error{"status": errRateLimit, "own error": errors.New("too many requests")} {
+		t.Run(kind, func(t *testing.T) {
+			eachGate(t, refusal, func(t *testing.T, g *gate, l lock) {
+				require.NoError(t, l.do(g.user(), noWork)) // a Locks opens its session
+				g.shut.Store(true)
+				g.requests.Store(0)
 
-		require.ErrorIs(t, l.acquire(g.user()), errRateLimit)
-		time.Sleep(30 * time.Minute)
-		require.EqualValues(t, 2, g.requests.Load())
+				require.ErrorIs(t, l.acquire(g.user()), refusal)
+				time.Sleep(30 * time.Minute)
+				require.EqualValues(t, 2, g.requests.Load())
+			})
+		})
+	}
+}
+
+func TestSweeper_FindsAJoinThatArrivesAfterABreakerHasGivenUp(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, errBreaker := b.T(), errors.New("breaker: timeout")
+		s := troubled(b, "shared", func(_ context.Context, _ string, isJoin bool, send func() error) error {
+			if !isJoin {
+				return send()
+			}
+			time.Sleep(500 * time.Millisecond)
+			return errBreaker
+		})
+		outside, _ := b.Client("outside")
+
+		require.ErrorIs(t, concurrency.NewMutex(s, name).Lock(as("red")), errBreaker)
+		time.Sleep(2 * time.Second)
+		_, err := outside.Put(t.Context(), fmt.Sprintf("red/%s/%x", name, s.Lease()), "", clientv3.WithLease(s.Lease())) // the join
+		require.NoError(t, err)
+		etcdtest.WaitKeys(t, outside, "red/", 0)
 	})
 }
 
