@@ -2,6 +2,7 @@ package lock
 
 import (
 	"context"
+	"errors"
 
 	"google.golang.org/grpc/metadata"
 
@@ -51,6 +52,9 @@ func isFutile(d deletion) bool {
 	return d.outcome == keyWasGone || d.err != nil && !retry.Transient(d.err) && !retry.Answered(d.err)
 }
 
+// errUnread is why a lock counts as lost if the read of its caller is held up. Unlike a timeout, it can't be taken for the work's own.
+var errUnread = errors.New("concurrency: the lock's key may have been deleted, and its read got no response")
+
 // confirm reports whether the ticket is in all its queues. ctx is that of [lease.Lease.Go]. If the read for p.caller fails, confirm
 // returns its error, unless a read as the client finds the ticket. That read outwaits any outage that the session can survive.
 func (p participant) confirm(ctx context.Context, t Ticket) (exists bool, err error) {
@@ -59,10 +63,19 @@ func (p participant) confirm(ctx context.Context, t Ticket) (exists bool, err er
 		return err == nil && p.inAllQueues(t, read), err
 	}
 
+	if p.caller == nil {
+		return find(ctx)
+	}
+
 	callerCtx, cancel := p.caller.Lend(ctx)
 	defer cancel()
-	if exists, err = find(callerCtx); err == nil || p.caller == nil {
-		return exists, err
+	callerCtx, cancel = context.WithTimeoutCause(callerCtx, callerTimeout, errUnread)
+	defer cancel()
+	if exists, err = find(callerCtx); err == nil {
+		return exists, nil
+	}
+	if context.Cause(callerCtx) == errUnread {
+		err = errUnread
 	}
 
 	ctx, cancel = context.WithTimeout(ctx, p.lease().TTL())

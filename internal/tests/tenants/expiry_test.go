@@ -123,6 +123,24 @@ func TestExpiry_HolderStillLearnsOfALoss(t *testing.T) {
 	})
 }
 
+// The event comes on a borrowed stream, so it is only a reason for a read, which is never answered.
+func TestExpiry_ThrottledHolderLearnsOfALoss(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, g := b.T(), newGate(b, inValue, errThrottled)
+		g.client.Username = "shop" // so that a new stream counts as a login
+		m := concurrency.NewMutex(g.session, name)
+		require.NoError(t, m.Lock(g.user()))
+		held := m.Ctx()
+		time.Sleep(time.Second)
+		g.shut.Store(true)
+
+		_, err := g.outside.Delete(t.Context(), m.Key())
+		require.NoError(t, err)
+		time.Sleep(11 * time.Second)
+		require.ErrorContains(t, context.Cause(held), "may have been deleted")
+	})
+}
+
 // A deafWatcher watches keys that nobody writes.
 type deafWatcher struct{ clientv3.Watcher }
 
