@@ -266,11 +266,11 @@ func TestNewSession_ReportsNoEventOfASessionThatNeverOpens(t *testing.T) {
 			err := opens(c, r.option(), concurrency.WithLease(given), concurrency.WithSafetyMargin(3*time.Second)).Wait(t)
 			require.Equal(t, rpctypes.ErrLeaseNotFound, err)
 		},
-		"the renewals are too slow": func(b *virtual.Bubble, r *record) {
-			t, c, network := remote(b)
+		"etcd responds only to the renewals": func(b *virtual.Bubble, r *record) {
+			t, c, _, f := interceptedRemote(b)
 			given := granted(t, c, 10)
-			network.SetRoundTrip(virtual.RoundTrip{Min: 2 * time.Second, Max: 2 * time.Second})
-			require.Error(t, opens(c, r.option(), concurrency.WithLease(given), concurrency.WithSafetyMargin(9*time.Second)).Wait(t))
+			defer f.HoldAll(fault.Txn).Open()
+			require.ErrorIs(t, opens(c, r.option(), concurrency.WithLease(given)).Wait(t), context.DeadlineExceeded)
 		},
 		"the session only observes": func(b *virtual.Bubble, r *record) {
 			t, c, _ := remote(b)
