@@ -114,6 +114,7 @@ func TestBorrowingObserver_SkipsNoValue(t *testing.T) {
 						w.put("leader", want[len(want)-1])
 					}
 					w.resign("leader")
+					time.Sleep(3 * readTime)
 				}
 				time.Sleep(5 * time.Second)
 				require.Equal(t, want, red())
@@ -154,23 +155,46 @@ func TestBorrowingObserver_OutlastsACompaction(t *testing.T) {
 }
 
 // The values come five times as fast as the observer can read them.
-func TestBorrowingObserver_LagsByATTLAtMost(t *testing.T) {
+func TestBorrowingObserver_KeepsUpWithValues(t *testing.T) {
+	for kind, observe := range observings {
+		t.Run(kind, func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				t, w := b.T(), newBorrower(b)
+				red, blue := w.start("red", observe), w.start("blue", observe)
+
+				want := []string{"successor"}
+				for term := range 5 {
+					for range 30 + term {
+						w.put("leader", "busy")
+						time.Sleep(readTime / 5)
+					}
+					want = append(want, fmt.Sprint("done", term))
+					w.put("leader", want[len(want)-1])
+					w.resign("leader")
+				}
+				w.put("next", "successor")
+				time.Sleep(7 * readTime)
+				require.Subset(t, red(), want)
+				require.Empty(t, blue())
+			})
+		})
+	}
+}
+
+func TestBorrowingObserver_KeepsUpWithTerms(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, w := b.T(), newBorrower(b)
-		const ttl = 3
-		var err error
-		w.session, err = concurrency.NewSession(w.session.Client(), concurrency.WithTTL(ttl))
-		require.NoError(t, err)
-		t.Cleanup(func() { require.NoError(t, w.session.Close()) })
 		values := w.start("red", observings["Observe"])
 
-		for range 1000 {
-			w.put("leader", "busy")
+		for range 100 {
+			w.put("leader", "serving")
+			w.put("leader", "done")
+			w.resign("leader")
 			time.Sleep(readTime / 5)
 		}
-		w.put("leader", "last")
-		time.Sleep(ttl*time.Second + 3*readTime)
-		require.Contains(t, values(), "last")
+		w.put("next", "successor")
+		time.Sleep(12 * readTime)
+		require.Contains(t, values(), "successor")
 	})
 }
 
