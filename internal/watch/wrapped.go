@@ -19,6 +19,7 @@ type wrapped struct {
 	conn    *retry.Client
 	watcher v3.Watcher
 	md      metadata.MD // selects the gRPC stream (streamKeyFromCtx in client/v3's watch.go)
+	ended   func(error) // gets the error of each watch that ends by itself
 	opened  atomic.Bool // a call of Watch has returned, so the gRPC stream has had its login
 }
 
@@ -32,6 +33,7 @@ func (w *wrapped) watch(s spec, handle func(v3.WatchResponse)) (cancel func()) {
 			select {
 			case resp, open := <-responses:
 				if !open || resp.Err() != nil {
+					w.ended(resp.Err())
 					handle(v3.WatchResponse{Canceled: true})
 					return
 				}

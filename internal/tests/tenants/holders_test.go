@@ -15,7 +15,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
@@ -27,6 +29,7 @@ type gateway struct {
 	kind    string // of the client
 	session *concurrency.Session
 	outside *clientv3.Client
+	refusal error // if set, it ends a stream that asks for a private key of another tenant
 
 	opened, open atomic.Int64 // streams of watches
 	routed       atomic.Int64 // those, and requests for keys
@@ -68,25 +71,45 @@ func (g *gateway) route(ctx context.Context) string {
 func (g *gateway) count(
 	ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
+	if method != "/etcdserverpb.Watch/Watch" {
+		return open(ctx, desc, cc, method, opts...)
+	}
+	ctx, end := context.WithCancelCause(ctx)
 	stream, err := open(ctx, desc, cc, method, opts...)
-	if err != nil || method != "/etcdserverpb.Watch/Watch" {
-		return stream, err
+	if err != nil {
+		end(err)
+		return nil, err
 	}
 	g.opened.Add(1)
 	g.open.Add(1)
 	context.AfterFunc(ctx, func() { g.open.Add(-1) })
-	return guardedStream{stream, inHeader.read(ctx)}, nil
+	return guardedStream{stream, inHeader.read(ctx), g.refusal, ctx, end}, nil
 }
 
 // A guardedStream has etcd refuse the watches below "private/", unless the tenant's name follows.
 type guardedStream struct {
 	grpc.ClientStream
-	tenant string
+	tenant  string
+	refusal error
+	ctx     context.Context
+	end     context.CancelCauseFunc
+}
+
+func (s guardedStream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	if s.refusal != nil && context.Cause(s.ctx) == s.refusal {
+		return s.refusal
+	}
+	return err
 }
 
 func (s guardedStream) SendMsg(m any) error {
 	create := m.(*pb.WatchRequest).GetCreateRequest()
 	if _, rest, private := strings.Cut(string(create.GetKey()), "private/"); private && !strings.HasPrefix(rest, s.tenant) {
+		if s.refusal != nil {
+			s.end(s.refusal)
+			return nil
+		}
 		create.RangeEnd = create.Key // an empty range
 	}
 	return s.ClientStream.SendMsg(m)
@@ -199,4 +222,39 @@ func TestHolders_ThatMayNotBorrowKeepAStreamForEachTenant(t *testing.T) {
 		}
 		require.EqualValues(t, 2, g.opened.Load())
 	})
+}
+
+func TestHolders_StopBorrowingIfThatEndsStreams(t *testing.T) {
+	const tenants = 5
+	// Each stream that ends is opened again. PermissionDenied ends one in all, and another code one for each holder.
+	for code, ended := range map[codes.Code]int{codes.PermissionDenied: 1, codes.Aborted: tenants} {
+		t.Run(code.String(), func(t *testing.T) {
+			withGateway(t, true, func(t *testing.T, g *gateway) {
+				g.refusal = status.Error(code, "not your key")
+				_, err := g.outside.Put(t.Context(), "red/"+name+"/holder", "")
+				require.NoError(t, err)
+				var waiter sync.WaitGroup
+				waiter.Go(func() { g.hold("red", name) })
+
+				holds := make(map[string]context.Context)
+				for i := range tenants {
+					time.Sleep(5 * time.Second)
+					tenant := fmt.Sprint("tenant", i)
+					holds[tenant] = g.hold(tenant, "private/"+tenant)
+				}
+				time.Sleep(time.Minute)
+				assert.LessOrEqual(t, g.opened.Load(), int64(1+tenants+ended))
+
+				for tenant, held := range holds {
+					assert.NoError(t, context.Cause(held))
+					g.evict(tenant)
+					time.Sleep(time.Second)
+					assert.Error(t, held.Err())
+				}
+				_, err = g.outside.Delete(t.Context(), "red/"+name+"/holder")
+				require.NoError(t, err)
+				waiter.Wait()
+			})
+		})
+	}
 }
