@@ -40,7 +40,9 @@ func TestHeaders_OnlyThoseThatMayNameATenantPreventBatches(t *testing.T) {
 
 				var all sync.WaitGroup
 				for i := range calls {
-					all.Go(func() { assert.NoError(t, concurrency.NewMutex(p.session, fmt.Sprint(name, i)).Lock(c.attach(t.Context()))) })
+					all.Go(func() {
+						assert.NoError(t, concurrency.NewMutex(p.session, fmt.Sprint(name, i)).Lock(c.attach(t.Context())))
+					})
 				}
 				all.Wait()
 				require.Equal(t, c.batched, requests.Load() < calls, "%d requests", requests.Load())

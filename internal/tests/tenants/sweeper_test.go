@@ -107,7 +107,9 @@ func TestSweeper_TellsDistanceFromOverload(t *testing.T) {
 
 				var all sync.WaitGroup
 				for i := range calls {
-					all.Go(func() { assert.Error(t, callWithin(roundTrip/2, "red", concurrency.NewMutex(s, fmt.Sprint(name, i)).Lock)) })
+					all.Go(func() {
+						assert.Error(t, callWithin(roundTrip/2, "red", concurrency.NewMutex(s, fmt.Sprint(name, i)).Lock))
+					})
 					time.Sleep(100 * time.Millisecond)
 				}
 				all.Wait()
