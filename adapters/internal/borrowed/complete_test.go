@@ -19,7 +19,10 @@ import (
 var sharesMemory = regexp.MustCompile(`\w string|\.\.\.|\[\]|Response`)
 
 func TestTableIsComplete(t *testing.T) {
-	listed := []string{"concurrencytest.TestElectionLoop"} // nothing outlives its virtual time
+	listed := []string{
+		"concurrencytest.TestElectionLoop", // nothing outlives its virtual time
+		"concurrencytest.Server.Client",    // it copies the dial options
+	}
 	for _, row := range table {
 		listed = append(listed, strings.Fields(row.calls)...)
 	}
