@@ -13,6 +13,7 @@ import (
 //
 // These are the limits:
 //
+//   - A stream that is opened because of a fault, such as a broken stream or a silent member, replaces the token.
 //   - The token of a new stream of watches expires if that gets no watch for five minutes. Its next watch costs a login.
 //   - A login that etcd's client sends for the program is invisible here. If it ends while one of our streams is being
 //     opened, the stream's login overwrites its token, and the token from before both is put back. If that one was rejected,

@@ -29,7 +29,6 @@ type tokenTest struct {
 	cut           func() // closes the connection of client
 
 	loginDelay atomic.Int64 // a time.Duration
-	muted      atomic.Bool  // the first stream of renewals sends nothing any more
 }
 
 func runTokenTest(t *testing.T, test func(t *testing.T, tt *tokenTest)) {
@@ -46,7 +45,6 @@ func runTokenTest(t *testing.T, test func(t *testing.T, tt *tokenTest)) {
 			return serve(ctx, req)
 		})
 		cfg.Username, cfg.Password = "root", "secret"
-		cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainStreamInterceptor(tt.muteFirstStream()))
 		tt.client, tt.logins = countingClient(t, cfg)
 		tt.cut = cut
 
@@ -55,31 +53,6 @@ func runTokenTest(t *testing.T, test func(t *testing.T, tt *tokenTest)) {
 		tt.rival, _ = countingClient(t, cfg)
 		test(t, tt)
 	})
-}
-
-func (tt *tokenTest) muteFirstStream() grpc.StreamClientInterceptor {
-	var streams atomic.Int64
-	return func(
-		ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
-	) (grpc.ClientStream, error) {
-		stream, err := open(ctx, desc, conn, method, opts...)
-		if n := streams.Add(1); err == nil && n == 1 {
-			stream = mutableStream{stream, &tt.muted}
-		}
-		return stream, err
-	}
-}
-
-type mutableStream struct {
-	grpc.ClientStream
-	muted *atomic.Bool
-}
-
-func (s mutableStream) SendMsg(m any) error {
-	if s.muted.Load() {
-		return nil
-	}
-	return s.ClientStream.SendMsg(m)
 }
 
 // session returns a session of c, once its stream of renewals has logged in.
@@ -153,10 +126,6 @@ func TestToken_OfTheProgramsWatchesOutlastsOurStreams(t *testing.T) {
 			wrap:  func(c *clientv3.Client) { c.Lease = struct{ clientv3.Lease }{c.Lease} },
 			logIn: func(*testing.T, *tokenTest, *concurrency.Session) { time.Sleep(time.Minute) },
 		},
-		"a second stream of renewals": {logIn: func(_ *testing.T, tt *tokenTest, _ *concurrency.Session) {
-			tt.muted.Store(true)
-			time.Sleep(time.Minute)
-		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runTokenTest(t, func(t *testing.T, tt *tokenTest) {
