@@ -27,25 +27,35 @@ func (s *scheduler) dismissOverdue() bool {
 	if s.backlog.overdue.Len() == 0 || s.anyPlace(leaving) {
 		return false
 	}
-
-	// Guests would race with our places for their permits, and each loser would put a key and delete it again. So a tenant whose
-	// requests are held up delays the tries of others. The guests of a second tenant still race with each other.
-	c := s.backlog.overdue.Front().Value.(*call)
-	if c.Rule.Limit > 0 && (s.anyPlace(joining) || len(s.releasing) > 0) {
-		return false
-	}
-	s.fail(c, errTryAlone)
+	s.fail(s.backlog.overdue.Front().Value.(*call), errTryAlone)
 	return true
 }
 
-// addGuest returns a new scheduler for one call.
-func (s *scheduler) addGuest() *scheduler {
-	guest := &scheduler{name: s.name, sender: s.sender, host: s}
+// addGuest returns a new scheduler for one call with the rule r.
+func (s *scheduler) addGuest(r lock.Rule) *scheduler {
+	guest := &scheduler{name: s.name, sender: s.sender, host: s, leavesPermits: r.Limit > 0 && s.occupants() >= r.Limit}
 	if s.guests == nil {
 		s.guests = map[*scheduler]struct{}{}
 	}
 	s.guests[guest] = struct{}{}
 	return guest
+}
+
+// permitsInFlight returns how many permits the calls of a host are taking or passing on. If they had claimed all when a guest
+// arrived, the guest leaves these to them, or each try of a burst would race for them, and put a key in vain.
+//
+// So another tenant's requests in flight can make a try fail if its semaphore has holders. And the guests of a second tenant
+// still race with each other.
+func (b *Broker) permitsInFlight(host *scheduler) int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	n := len(host.releasing)
+	for _, p := range host.places {
+		if p.stage == joining {
+			n++
+		}
+	}
+	return n
 }
 
 // A rival is a holder or a former holder that would exclude a call if both had the same tenant.

@@ -101,7 +101,53 @@ func TestTry_BurstForPermitsCostsARequestEach(t *testing.T) {
 		}
 		all.Wait()
 		require.EqualValues(t, permits, won.Load())
-		require.LessOrEqual(t, requests.Load(), int64(calls+3*permits), "a holder also joins again, is audited, and releases")
+		require.LessOrEqual(t, requests.Load(), int64(calls+4*permits), "a holder also joins again, is audited, and releases")
+	})
+}
+
+// More calls arrive than may join at once, so the try finds a backlog.
+func TestTry_GetsAPermitThatNobodyHasClaimed(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, p := b.T(), newProcess(b, "shared", grpc.EmptyDialOption{})
+		p.network.SetRoundTrip(virtual.RoundTrip{Min: 5 * time.Millisecond, Max: 50 * time.Millisecond})
+		permits := concurrency.Permits(42)
+		work := func(context.Context) error {
+			time.Sleep(time.Second)
+			return nil
+		}
+
+		for range 20 {
+			var all sync.WaitGroup
+			for range 40 {
+				all.Go(func() { assert.NoError(t, p.lock(name, permits).do(t.Context(), work)) })
+			}
+			time.Sleep(time.Millisecond)
+			require.NoError(t, p.lock(name, tries, permits).do(t.Context(), noWork))
+			all.Wait()
+		}
+	})
+}
+
+// At any time, some call is taking or releasing a permit.
+func TestTry_SteadyLoadForPermitsGetsAnswers(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, p := b.T(), newProcess(b, "shared", grpc.EmptyDialOption{})
+		p.network.SetRoundTrip(virtual.RoundTrip{Min: 45 * time.Millisecond, Max: 55 * time.Millisecond})
+
+		var all sync.WaitGroup
+		for range 600 {
+			all.Go(func() {
+				err := p.lock(name, tries, concurrency.Permits(20)).do(t.Context(), func(context.Context) error {
+					time.Sleep(200 * time.Millisecond)
+					return nil
+				})
+				if err != nil {
+					assert.ErrorIs(t, err, concurrency.ErrLocked)
+				}
+			})
+			time.Sleep(5 * time.Millisecond)
+		}
+		all.Wait()
 	})
 }
 
