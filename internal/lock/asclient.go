@@ -56,7 +56,7 @@ func isFutile(d deletion) bool {
 var errUnread = errors.New("concurrency: the lock's key may have been deleted, and its read got no response")
 
 // confirm reports whether the ticket is in all its queues. ctx is that of [lease.Lease.Go]. If the read for p.caller fails, confirm
-// returns its error, unless a read as the client finds the ticket. That read outwaits any outage that the session can survive.
+// returns its error, unless a read as the client finds the ticket. Each read outwaits any outage that the session can survive.
 func (p participant) confirm(ctx context.Context, t Ticket) (exists bool, err error) {
 	find := func(ctx context.Context) (bool, error) {
 		read, _, err := p.session.read(ctx, p.ownRanges(t.Key), 0)
@@ -69,7 +69,7 @@ func (p participant) confirm(ctx context.Context, t Ticket) (exists bool, err er
 
 	callerCtx, cancel := p.caller.Lend(ctx)
 	defer cancel()
-	callerCtx, cancel = context.WithTimeoutCause(callerCtx, callerTimeout, errUnread)
+	callerCtx, cancel = context.WithTimeoutCause(callerCtx, max(p.lease().TTL(), callerTimeout), errUnread)
 	defer cancel()
 	if exists, err = find(callerCtx); err == nil {
 		return exists, nil

@@ -136,7 +136,9 @@ func TestExpiry_ThrottledHolderLearnsOfALoss(t *testing.T) {
 
 		_, err := g.outside.Delete(t.Context(), m.Key())
 		require.NoError(t, err)
-		time.Sleep(11 * time.Second)
+		time.Sleep(g.session.TTL() - time.Second)
+		require.NoError(t, context.Cause(held), "an outage may delay the read for that long")
+		time.Sleep(2 * time.Second)
 		require.ErrorContains(t, context.Cause(held), "may have been deleted")
 	})
 }
