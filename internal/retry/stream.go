@@ -21,7 +21,7 @@ var errNoNewToken = errors.New("concurrency: a stream has left the client withou
 func OpenStream[S any](ctx context.Context, c *Client, keepToken bool, open func(context.Context) (S, error)) (stream S, err error) {
 	err = c.UnlessRefused(ctx, func() (err error) {
 		if c.CanLogIn() {
-			stream, err = openWithLogin(ctx, c, keepToken && !c.Disconnected() && c.LastFailure() == nil, open)
+			stream, err = openWithLogin(ctx, c, keepToken, open)
 		} else {
 			stream, err = open(ctx)
 		}

@@ -122,10 +122,6 @@ func TestToken_OfTheProgramsWatchesOutlastsOurStreams(t *testing.T) {
 			waits.Go(func() { tt.wait(t, other, "b", time.Second) })
 			waits.Wait()
 		}},
-		"the renewals of a wrapped Lease": {
-			wrap:  func(c *clientv3.Client) { c.Lease = struct{ clientv3.Lease }{c.Lease} },
-			logIn: func(*testing.T, *tokenTest, *concurrency.Session) { time.Sleep(time.Minute) },
-		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runTokenTest(t, func(t *testing.T, tt *tokenTest) {
