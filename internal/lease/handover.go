@@ -11,8 +11,8 @@ func (l *Lease) Disclose() {
 	}
 
 	l.mu.Lock()
-	if l.stopRevoking != nil {
-		l.stopRevoking()
+	if cancel := l.background.cancelLate; cancel != nil {
+		cancel()
 	}
 	l.mu.Unlock()
 

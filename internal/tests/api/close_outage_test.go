@@ -2,11 +2,14 @@ package api_test
 
 import (
 	"context"
+	"fmt"
+	"runtime"
 	"testing"
 	"time"
+	"weak"
 
 	"github.com/stretchr/testify/require"
-	"google.golang.org/grpc"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
@@ -64,23 +67,33 @@ func eachInterruptedJob(t *testing.T, test func(t *testing.T, j interruptedJob))
 	}
 }
 
+// beginOutage stops etcd, and returns a function that waits until it is back.
+func (j interruptedJob) beginOutage(t *testing.T) (back func()) {
+	over := time.After(longOutage)
+	restart := etcdtest.Go(func() error { return j.bubble.Restart(longOutage) })
+	time.Sleep(time.Second)
+	return func() {
+		<-over
+		require.NoError(t, restart.Wait(t))
+	}
+}
+
 // endInAnOutage stops etcd, unlocks and closes the session. It returns a few seconds before etcd is back, which back waits for.
 func (j interruptedJob) endInAnOutage(t *testing.T) (back func()) {
 	t.Helper()
 	nearlyOver := time.After(longOutage - 5*time.Second)
-	restart := etcdtest.Go(func() error { return j.bubble.Restart(longOutage) })
-	time.Sleep(time.Second)
+	back = j.beginOutage(t)
 	require.NoError(t, j.mutex.Unlock(t.Context())) // when the session ends
 	require.Error(t, j.close())
 	<-nearlyOver
-	return func() { require.NoError(t, restart.Wait(t)) }
+	return back
 }
 
 func TestCloseInAnOutage_FreesTheLockWhenEtcdIsBack(t *testing.T) {
 	eachInterruptedJob(t, func(t *testing.T, j interruptedJob) {
 		back := j.endInAnOutage(t)
 		hooks := j.trace.names()
-		j.faults.Refuse(fault.Revoke, 1, codes.Unavailable, "etcdserver: leader changed")
+		j.faults.Refuse(fault.Txn, 1, codes.Unavailable, "etcdserver: leader changed")
 		back()
 
 		next := concurrency.NewMutex(session(t, j.outside), j.name)
@@ -100,6 +113,8 @@ func TestCloseInAnOutage_SparesALeaseThatOthersMayKnow(t *testing.T) {
 				back := j.endInAnOutage(t)
 				id := j.session.Lease()
 				back()
+				time.Sleep(3 * time.Second)
+				require.NotEmpty(t, etcdtest.Keys(t, j.outside, j.name))
 
 				successor := concurrency.NewMutex(session(t, j.outside, concurrency.WithLease(id)), j.name)
 				require.NoError(t, successor.Lock(t.Context()))
@@ -123,10 +138,10 @@ func TestCloseInAnOutage_LeavesNothingAfterTheClient(t *testing.T) {
 func TestCloseInAnOutage_OutlastsAnotherOutage(t *testing.T) {
 	eachInterruptedJob(t, func(t *testing.T, j interruptedJob) {
 		back := j.endInAnOutage(t)
-		revocations := j.faults.HoldAll(fault.Revoke)
+		deletions := j.faults.HoldAll(fault.Txn)
 		back()
-		requireClosed(t, revocations.Reached(), "the revocation")
-		time.AfterFunc(longOutage-time.Second, revocations.Open)
+		requireClosed(t, deletions.Reached(), "the deletion")
+		time.AfterFunc(longOutage-time.Second, deletions.Open)
 		require.NoError(t, j.bubble.Restart(longOutage))
 
 		time.Sleep(3 * time.Second)
@@ -134,31 +149,49 @@ func TestCloseInAnOutage_OutlastsAnotherOutage(t *testing.T) {
 	})
 }
 
-// With a session for each request, revocations that never ended would pile up.
+// With a session for each request, deletions that never ended would pile up.
 func TestCloseInAnOutage_StopsOnceTheLeaseHasExpired(t *testing.T) {
 	eachInterruptedJob(t, func(t *testing.T, j interruptedJob) {
-		j.faults.Refuse(fault.Revoke, 1e6, codes.Unimplemented, "unexpected HTTP status code received from server: 404 (Not Found)")
+		j.faults.Refuse(fault.Txn, 1e6, codes.Unimplemented, "unexpected HTTP status code received from server: 404 (Not Found)")
 		j.endInAnOutage(t)()
 		time.Sleep(3 * interruptedTTL)
 		require.Empty(t, j.bubble.LibraryGoroutines())
 	})
 }
 
-func TestCloseInAnOutage_RevokesWithTheValuesOfTheSession(t *testing.T) {
-	t.Parallel()
-	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t := b.T()
-		c, _ := b.Client("client", grpc.WithChainUnaryInterceptor(checkRevocations))
-		s := session(t, c, concurrency.WithTTL(10), concurrency.WithContext(withCredentials(t.Context(), "valid")))
-		restart := etcdtest.Go(func() error { return b.Restart(20 * time.Second) })
+// Anybody can read the lease from a key that is held, and continue with it.
+func TestCloseInAnOutage_FreesOnlyWhatWasReleased(t *testing.T) {
+	eachInterruptedJob(t, func(t *testing.T, j interruptedJob) {
+		leader := concurrency.NewElection(j.session, "election")
+		require.NoError(t, leader.Campaign(t.Context(), "old"))
+		key, rev := leader.Key(), leader.Rev()
+		resp, err := j.outside.Get(t.Context(), key)
+		require.NoError(t, err)
+
+		back := j.beginOutage(t)
+		go j.mutex.Unlock(t.Context()) // Close interrupts it
 		time.Sleep(time.Second)
-		require.Equal(t, context.DeadlineExceeded, s.Close())
-		require.NoError(t, restart.Wait(t))
+		require.Error(t, j.close())
+		back()
 
 		time.Sleep(3 * time.Second)
-		leases, err := c.Leases(t.Context())
-		require.NoError(t, err)
-		require.Empty(t, leases.Leases)
+		require.Empty(t, etcdtest.Keys(t, j.outside, j.name))
+		successor := session(t, j.outside, concurrency.WithLease(clientv3.LeaseID(resp.Kvs[0].Lease)))
+		time.Sleep(2 * interruptedTTL)
+		require.NoError(t, concurrency.ResumeElection(successor, "election/", key, rev).Proclaim(t.Context(), "new"))
+	})
+}
+
+func TestCloseInAnOutage_LeavesNothingIfNothingWasReleased(t *testing.T) {
+	eachInterruptedJob(t, func(t *testing.T, j interruptedJob) {
+		back := j.beginOutage(t)
+		require.Error(t, j.close())
+		time.Sleep(2 * interruptedTTL)
+		j.faults.Reset()
+		back()
+		time.Sleep(3 * time.Second)
+		require.Zero(t, j.faults.Count(fault.Txn)+j.faults.Count(fault.Revoke)+j.faults.Count(fault.TimeToLive))
+		require.NotEmpty(t, etcdtest.Keys(t, j.outside, j.name))
 	})
 }
 
@@ -169,12 +202,15 @@ func TestCloseInAnOutage_CostsLittleInAnHour(t *testing.T) {
 		t, admin, _ := remote(b)
 		require.NoError(t, etcdtest.EnableAuth(t.Context(), admin, "secret", nil))
 		c, meter := meteredClient(b, "root", "secret")
-		var sessions []*concurrency.Session
-		for range 50 {
-			sessions = append(sessions, session(t, c))
+		var jobs []func()
+		for i := range 50 {
+			s := session(t, c)
+			m := concurrency.NewMutex(s, fmt.Sprint("lock/", i))
+			require.NoError(t, m.Lock(t.Context()))
+			jobs = append(jobs, func() { m.Unlock(t.Context()); s.Close() })
 		}
-		for _, s := range sessions {
-			time.AfterFunc(time.Second, func() { s.Close() })
+		for _, end := range jobs {
+			time.AfterFunc(time.Second, end)
 		}
 		meter.take()
 		require.NoError(t, b.Restart(time.Hour))
@@ -182,9 +218,32 @@ func TestCloseInAnOutage_CostsLittleInAnHour(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		cost := meter.take()
 		require.LessOrEqual(t, cost.logins, 5)
-		require.Less(t, cost.requests, 50*len(sessions), "about 30 for each, of which most are hedges during the outage")
-		leases, err := c.Leases(t.Context())
-		require.NoError(t, err)
-		require.Empty(t, leases.Leases)
+		require.Less(t, cost.requests, 50*len(jobs), "about 30 for each, of which most are hedges during the outage")
+		require.Empty(t, etcdtest.Keys(t, c, "lock"))
+	})
+}
+
+// A server may have a session for each request, and the context of a request can be large.
+func TestClose_KeepsNoContext(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		c, _ := b.Client("client")
+		session(t, c) // the first session opens the streams
+		value := func() weak.Pointer[[1024]byte] {
+			v := new([1024]byte)
+			ctx, cancel := context.WithCancel(context.WithValue(context.Background(), tenantKey{}, v))
+			s, err := concurrency.NewSession(c, concurrency.WithContext(ctx))
+			cancel()
+			require.NoError(t, err)
+			require.Equal(t, context.Canceled, s.Close())
+			return weak.Make(v)
+		}()
+		c.Close()
+		time.Sleep(5 * time.Second)
+		for i := 0; i < 5 && value.Value() != nil; i++ {
+			runtime.GC()
+		}
+		require.True(t, value.Value() == nil, "the context is still reachable")
 	})
 }
