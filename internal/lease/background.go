@@ -57,12 +57,17 @@ func (l *Lease) Go(work func(ctx context.Context), rest ...remainder) <-chan str
 		defer cancel()
 		work(ctx)
 		if ctx.Err() != nil {
-			l.mu.Lock()
-			defer l.mu.Unlock()
-			l.leaveLocked(rest)
+			l.AfterClose(rest...)
 		}
 	})
 	return done
+}
+
+// AfterClose leaves remainders to [Lease.finishLater]. They are kept until then, so the session has to have ended.
+func (l *Lease) AfterClose(rest ...remainder) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.leaveLocked(rest)
 }
 
 // finishLater lets the remainders of the work run, now and from now on, unless the lease is gone.

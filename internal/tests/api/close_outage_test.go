@@ -182,6 +182,41 @@ func TestCloseInAnOutage_FreesOnlyWhatWasReleased(t *testing.T) {
 	})
 }
 
+// Upstream's release ends with its context, so a successor can continue with the key.
+func TestCloseInAnOutage_DeletesNothingAfterTheTimeoutOfTheRelease(t *testing.T) {
+	t.Parallel()
+	for name, timeout := range map[string]time.Duration{"before the session's end": time.Second, "after it": longOutage - 10*time.Second} {
+		t.Run(name, func(t *testing.T) {
+			eachInterruptedJob(t, func(t *testing.T, j interruptedJob) {
+				back := j.beginOutage(t)
+				ctx, cancel := context.WithTimeout(t.Context(), timeout)
+				defer cancel()
+				_ = j.mutex.Unlock(ctx) // it returns nil if the session ends first
+				require.Error(t, j.close())
+				back()
+
+				time.Sleep(3 * time.Second)
+				require.NotEmpty(t, etcdtest.Keys(t, j.outside, j.name))
+			})
+		})
+	}
+}
+
+func TestCloseInAnOutage_FinishesAReleaseThatWasRepeated(t *testing.T) {
+	eachInterruptedJob(t, func(t *testing.T, j interruptedJob) {
+		back := j.beginOutage(t)
+		require.Error(t, j.mutex.Unlock(cancelled()))
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		require.NoError(t, j.mutex.Unlock(ctx))
+		cancel()
+		require.Error(t, j.close())
+		back()
+
+		time.Sleep(3 * time.Second)
+		require.Empty(t, etcdtest.Keys(t, j.outside, j.name))
+	})
+}
+
 func TestCloseInAnOutage_LeavesNothingIfNothingWasReleased(t *testing.T) {
 	eachInterruptedJob(t, func(t *testing.T, j interruptedJob) {
 		back := j.beginOutage(t)
