@@ -16,14 +16,14 @@ type background struct {
 	ctx     context.Context // of the work; nil until it is needed
 	cancel  context.CancelFunc
 
-	unfinished []remainder     // these wait for [Lease.finishLater]
+	unfinished []Remainder     // these wait for [Lease.finishLater]
 	late       context.Context // of the remainders; nil before finishLater
 	cancelLate context.CancelFunc
 }
 
-// A remainder is the part of some work that has to be done even after Close; see [Lease.finishLater]. It calls no hook, and
+// A Remainder is the part of some work that has to be done even after Close; see [Lease.finishLater]. It calls no hook, and
 // returns false if ctx has cut it short.
-type remainder = func(ctx context.Context) (done bool)
+type Remainder = func(ctx context.Context) (done bool)
 
 func (b *background) init() {
 	if b.ctx == nil {
@@ -38,7 +38,7 @@ func (b *background) init() {
 // context is canceled only when the session is closed, as close.go describes, or when the client is closed.
 //
 // If the work is refused or canceled, its remainders are left to [Lease.finishLater].
-func (l *Lease) Go(work func(ctx context.Context), rest ...remainder) <-chan struct{} {
+func (l *Lease) Go(work func(ctx context.Context), rest ...Remainder) <-chan struct{} {
 	done := make(chan struct{})
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -64,7 +64,7 @@ func (l *Lease) Go(work func(ctx context.Context), rest ...remainder) <-chan str
 }
 
 // AfterClose leaves remainders to [Lease.finishLater]. They are kept until then, so the session has to have ended.
-func (l *Lease) AfterClose(rest ...remainder) {
+func (l *Lease) AfterClose(rest ...Remainder) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.leaveLocked(rest)
@@ -90,7 +90,7 @@ func (l *Lease) finishLater() {
 }
 
 // leaveLocked starts the remainders, or keeps them until finishLater is called.
-func (l *Lease) leaveLocked(rest []remainder) {
+func (l *Lease) leaveLocked(rest []Remainder) {
 	switch b := &l.background; {
 	case b.late == nil:
 		b.unfinished = append(b.unfinished, rest...)
@@ -102,7 +102,7 @@ func (l *Lease) leaveLocked(rest []remainder) {
 }
 
 // finish calls r once etcd responds, until r is done, the lease is gone, ctx is done or the client is closed.
-func (l *Lease) finish(ctx context.Context, r remainder) {
+func (l *Lease) finish(ctx context.Context, r Remainder) {
 	ctx, stop := contexts.Join(ctx, l.Conn().Ctx())
 	defer stop()
 	readCtx := contexts.WithValuesOf(ctx, l.parent) // the values of Config.Ctx may include the program's credentials

@@ -183,32 +183,54 @@ func TestCloseInAnOutage_FreesOnlyWhatWasReleased(t *testing.T) {
 }
 
 // Upstream's release ends with its context, so a successor can continue with the key.
-func TestCloseInAnOutage_DeletesNothingAfterTheTimeoutOfTheRelease(t *testing.T) {
+func TestCloseInAnOutage_DeletesNothingAfterTheContextOfTheRelease(t *testing.T) {
 	t.Parallel()
 	for name, timeout := range map[string]time.Duration{"before the session's end": time.Second, "after it": longOutage - 10*time.Second} {
 		t.Run(name, func(t *testing.T) {
 			eachInterruptedJob(t, func(t *testing.T, j interruptedJob) {
+				writer := j.rw()
+				require.NoError(t, j.mutex.Unlock(t.Context()))
+				require.NoError(t, writer.Lock(t.Context()))
+				leader := concurrency.NewElection(j.session, "election")
+				require.NoError(t, leader.Campaign(t.Context(), ""))
+
 				back := j.beginOutage(t)
-				ctx, cancel := context.WithTimeout(t.Context(), timeout)
-				defer cancel()
-				_ = j.mutex.Unlock(ctx) // it returns nil if the session ends first
+				ctx, cancel := context.WithCancel(t.Context())
+				time.AfterFunc(timeout, cancel)
+				_, _ = writer.Unlock(ctx), leader.Resign(ctx) // these return nil if the session ends first
 				require.Error(t, j.close())
+				_ = writer.Unlock(ctx)
 				back()
 
 				time.Sleep(3 * time.Second)
 				require.NotEmpty(t, etcdtest.Keys(t, j.outside, j.name))
+				require.NotEmpty(t, etcdtest.Keys(t, j.outside, "election"))
 			})
 		})
 	}
+}
+
+func TestCloseInAnOutage_DeletesTheKeyOfACanceledWaiter(t *testing.T) {
+	eachInterruptedJob(t, func(t *testing.T, j interruptedJob) {
+		j.put(t, "other/holder", clientv3.NoLease)
+		ctx, cancel := context.WithCancel(t.Context())
+		waiter := startBlocked(t, ctx, concurrency.NewMutex(j.session, "other").Lock)
+		back := j.beginOutage(t)
+		cancel()
+		require.Equal(t, context.Canceled, waiter.Wait(t))
+		require.Error(t, j.close())
+		back()
+
+		time.Sleep(3 * time.Second)
+		require.Len(t, etcdtest.Keys(t, j.outside, "other/"), 1)
+	})
 }
 
 func TestCloseInAnOutage_FinishesAReleaseThatWasRepeated(t *testing.T) {
 	eachInterruptedJob(t, func(t *testing.T, j interruptedJob) {
 		back := j.beginOutage(t)
 		require.Error(t, j.mutex.Unlock(cancelled()))
-		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
-		require.NoError(t, j.mutex.Unlock(ctx))
-		cancel()
+		require.NoError(t, j.mutex.Unlock(t.Context()))
 		require.Error(t, j.close())
 		back()
 
