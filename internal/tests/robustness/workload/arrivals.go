@@ -24,10 +24,11 @@ type arrivals struct {
 type arrival struct {
 	name, kind string // see history.Hold
 	at         time.Duration
+	maxWait    time.Duration // negative if there is no limit
 
 	followed  bool // a later call that it excludes has waited with it
 	overtaken bool // such a call was served first
-	excused   bool // likewise, but in what may have been an overload
+	excused   bool // likewise, but in what may have been an overload, or either of them was a try
 }
 
 // precedes reports whether a has to be served before b. Goroutines that ask in the same instant have no order, and
@@ -37,15 +38,17 @@ func (a *arrival) precedes(b *arrival) bool {
 	return !together && a.at+instant < b.at
 }
 
+func (a *arrival) overdue(now time.Duration) bool { return a.maxWait >= 0 && now >= a.at+a.maxWait }
+
 // arrive adds a call. [arrivals.leave] must follow.
-func (q *arrivals) arrive(name, kind string, now time.Duration) *arrival {
+func (q *arrivals) arrive(name, kind string, now, maxWait time.Duration) *arrival {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.waiting == nil {
 		q.waiting, q.unserved = map[string][]*arrival{}, map[string]int{}
 	}
 
-	a := &arrival{name: name, kind: kind, at: now}
+	a := &arrival{name: name, kind: kind, at: now, maxWait: maxWait}
 	for _, earlier := range q.waiting[name] {
 		earlier.followed = earlier.followed || earlier.precedes(a)
 	}
@@ -61,7 +64,7 @@ func (q *arrivals) leave(a *arrival) {
 }
 
 // serve records that a call has got the lock, and returns what has happened to it so far.
-func (q *arrivals) serve(a *arrival) arrival {
+func (q *arrivals) serve(a *arrival, now time.Duration) arrival {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.unserved[a.name]--
@@ -69,6 +72,8 @@ func (q *arrivals) serve(a *arrival) arrival {
 		switch {
 		case !earlier.precedes(a):
 		case (earlier.kind != a.kind || q.unshared.Load()) && q.unserved[a.name] >= overloadFailures:
+			earlier.excused = true
+		case q.unshared.Load() && (earlier.overdue(now) || a.overdue(now)): // it has left the local queue, to ask etcd
 			earlier.excused = true
 		default:
 			earlier.overtaken = true

@@ -11,11 +11,11 @@ func TestArrivals(t *testing.T) {
 	overtaken := func(first, second string, gap time.Duration, failures int) bool {
 		var q arrivals
 		for range failures {
-			q.leave(q.arrive("a", "", 0))
+			q.leave(q.arrive("a", "", 0, -1))
 		}
-		earlier := q.arrive("a", first, 0)
-		q.serve(q.arrive("a", second, gap))
-		return q.serve(earlier).overtaken
+		earlier := q.arrive("a", first, 0, -1)
+		q.serve(q.arrive("a", second, gap, -1), gap)
+		return q.serve(earlier, gap).overtaken
 	}
 
 	assert.True(t, overtaken("", "", time.Second, 0))
@@ -24,4 +24,20 @@ func TestArrivals(t *testing.T) {
 	assert.False(t, overtaken("r", "r", time.Second, 0), "they hold together")
 	assert.False(t, overtaken("", "r", time.Second, overloadFailures))
 	assert.True(t, overtaken("", "", time.Second, overloadFailures), "an overload does not reorder writers")
+}
+
+func TestArrivals_WithMaxWait(t *testing.T) {
+	const s = time.Second
+	overtaken := func(unshared bool, first, second time.Duration) bool {
+		var q arrivals
+		q.unshared.Store(unshared)
+		earlier := q.arrive("a", "", 0, first)
+		q.serve(q.arrive("a", "", s, second), 2*s)
+		return q.serve(earlier, 3*s).overtaken
+	}
+
+	assert.False(t, overtaken(true, -1, 0))
+	assert.False(t, overtaken(true, s, -1))
+	assert.True(t, overtaken(true, 5*s, 5*s), "both still waited in the local queue")
+	assert.True(t, overtaken(false, -1, 0))
 }
