@@ -154,7 +154,7 @@ func TestFollow_ReaderThatWantsToWrite(t *testing.T) {
 func TestDeadlocks_LongQueueIsSearchedOnce(t *testing.T) {
 	g := graph{{}}
 	for i := range 1000 {
-		g = append(g, &call{callID: callID{lease: clientv3.LeaseID(i + 1)}, blockers: []blocker{{call: g[i]}}})
+		g = append(g, &call{lease: clientv3.LeaseID(i + 1), blockers: []blocker{{call: g[i]}}})
 	}
 
 	visitsOfHolder := 0

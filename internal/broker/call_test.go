@@ -11,11 +11,11 @@ import (
 
 func TestMaxWaitStartsNoTimerThatIsDue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		try := &call{Options: Options{Bounded: true}}
+		try := &call{Bounded: true}
 		try.setContext(t.Context())
 		require.Nil(t, try.afterMaxWait())
 
-		late := &call{Options: Options{Bounded: true, MaxWait: time.Second}}
+		late := &call{Bounded: true, MaxWait: time.Second}
 		late.setContext(t.Context())
 		time.Sleep(time.Second)
 		require.Len(t, late.afterMaxWait(), 1) // the channel of a timer always has the length 0
@@ -24,7 +24,7 @@ func TestMaxWaitStartsNoTimerThatIsDue(t *testing.T) {
 
 func TestTryStartsNoTimer(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
-	try := &call{Options: Options{Bounded: true}, broker: &Broker{}, scheduler: &scheduler{}}
+	try := &call{Bounded: true, broker: &Broker{}, scheduler: &scheduler{}}
 	try.setContext(ctx)
 	cancel() // so that the call doesn't sleep for long
 

@@ -53,7 +53,7 @@ func within(d time.Duration) option { return func(c *call) { c.giveUpAt = time.N
 
 // ask begins a call.
 func (s *scene) ask(r lock.Rule, opts ...option) *call {
-	c := &call{Options: Options{Rule: r}, ctx: context.Background()}
+	c := &call{Rule: r, ctx: context.Background()}
 	for _, o := range opts {
 		o(c)
 	}

@@ -50,7 +50,7 @@ func (k *sharedKey) setApart(rev int64, caller *contexts.Caller) {
 	}
 
 	// Only one state may decide about a ticket, or this one could delete it while it is held.
-	apart := &sharedKey{ownKey: ownKey{endedUpTo: k.endedUpTo, doubtfulUpTo: k.doubtfulUpTo}}
+	apart := &sharedKey{endedUpTo: k.endedUpTo, doubtfulUpTo: k.doubtfulUpTo}
 	if k.released != nil && k.released.Rev == rev {
 		apart.released = k.released
 	}

@@ -9,7 +9,7 @@ import (
 // A session may campaign for millions of names.
 func TestUndecided_KeepsNothingOfCampaignsThatHaveEnded(t *testing.T) {
 	var u undecided
-	call := &lockCall{attempt: attempt{txn: joinTxn{key: "election/1"}}}
+	call := &lockCall{txn: joinTxn{key: "election/1"}}
 	removeFirst, removeSecond := u.add(nil, call), u.add(nil, call)
 	removeFirst()
 	require.Len(t, u.byKey[call.txn.key], 1)

@@ -100,7 +100,7 @@ func (a *Attempt) rereadings() (queries []query) {
 func (a *Attempt) singleKeys() (queries []query) {
 	for _, key := range slices.Sorted(maps.Keys(a.reads.keys)) {
 		if a.reads.spanAt(key) == nil {
-			queries = append(queries, query{Interval: Interval{begin: key}})
+			queries = append(queries, query{begin: key})
 		}
 	}
 	return queries

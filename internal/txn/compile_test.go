@@ -175,7 +175,7 @@ func TestGoldenFilesAreUsed(t *testing.T) {
 func newAttempt(lvl Level, reads map[string]int64, spans []span, apply func(stm *Attempt)) *Attempt {
 	a := &Attempt{
 		options: Options{Level: lvl}, reads: newCache(),
-		retryState: retryState{page: defaultPage},
+		page: defaultPage,
 	}
 	for _, s := range spans {
 		a.reads.insert(s)

@@ -78,12 +78,12 @@ func (a *Attempt) RangeN(begin, end string, n int) []*mvccpb.KeyValue {
 // Put adds a write to the write set.
 func (a *Attempt) Put(key, val string, opts ...v3.OpOption) {
 	key, val = strings.Clone(key), strings.Clone(val)
-	a.write(&write{Interval: Interval{begin: key}, value: val, op: v3.OpPut(key, val, opts...), plain: len(opts) == 0})
+	a.write(&write{begin: key, value: val, op: v3.OpPut(key, val, opts...), plain: len(opts) == 0})
 }
 
 // Del adds the deletion of a key to the write set.
 func (a *Attempt) Del(key string) {
-	a.write(&write{Interval: Interval{begin: strings.Clone(key)}, op: v3.OpDelete(key)})
+	a.write(&write{begin: strings.Clone(key), op: v3.OpDelete(key)})
 }
 
 // DelRange adds the deletion of an interval to the write set. Earlier writes to its keys are dropped.

@@ -76,7 +76,7 @@ func TestOutdatedBy(t *testing.T) {
 		"in a range, changed":      {stateAt(7, "s"), true},
 		"behind the range":         {stateAt(7, "t"), false},
 	} {
-		a := &Attempt{retryState: retryState{snapshot: snapshot{header: read.header}}, reads: read.known}
+		a := &Attempt{header: read.header, reads: read.known}
 		require.Equal(t, c.want, a.outdatedBy(c.latest), name)
 	}
 	require.False(t, (&Attempt{}).outdatedBy(stateAt(7, "k")), "nothing was read")

@@ -94,7 +94,7 @@ func TestEventsOfOneOfSeveralWatchesAreNoSnapshot(t *testing.T) {
 	resp := v3.WatchResponse{Header: &pb.ResponseHeader{Revision: 9}, Events: []*v3.Event{deletion}}
 	for n, whole := range map[int]bool{1: true, 2: false} {
 		a := &Attempt{options: Options{Level: Serializable, SeesDeletion: true}, reads: newCache()}
-		watched := []query{{Interval: Interval{begin: "a"}}, {Interval: Interval{begin: "b"}}}
+		watched := []query{{begin: "a"}, {begin: "b"}}
 		w := &waiter{Attempt: a, watched: watched[:n], rev: 5}
 		next, changed, err := w.handle(resp)
 		require.NoError(t, err)

@@ -82,7 +82,7 @@ func migrationCommands(t *testing.T, heading string) string {
 // An empty package stands in for upstream's, so that `go mod tidy` downloads nothing.
 func moduleWith(importers []string, source string) fstest.MapFS {
 	module := fstest.MapFS{
-		"go.mod":                    {Data: []byte("module try\ngo 1.26\nreplace go.etcd.io/etcd/client/v3 => ./client\n")},
+		"go.mod":                    {Data: []byte("module try\ngo 1.27\nreplace go.etcd.io/etcd/client/v3 => ./client\n")},
 		"client/go.mod":             {Data: []byte("module go.etcd.io/etcd/client/v3\n")},
 		"client/concurrency/doc.go": {Data: []byte("package concurrency\n")},
 		"unformatted.go":            {Data: []byte("package   try\n")},

@@ -40,7 +40,7 @@ func TestTable(t *testing.T) {
 	var out strings.Builder
 	printTable(&out, []row{{
 		event: event{title: "A storm"}, subject: subject{title: "a key"},
-		result: r.snapshot(), leftovers: leftovers{leftHeld: 7, takenLate: 5},
+		result: r.snapshot(), leftHeld: 7, takenLate: 5,
 	}})
 	require.Contains(t, out.String(), "| A storm | a key | 100 | 2 | 1 | 1 | 2.0 s | 2 | 7 | 5 | 1 |\n")
 }

@@ -128,8 +128,7 @@ func (p *pipe) schedule() {
 	}
 }
 
-// wakeAt avoids a timer that is due at once, which can crash Go 1.26's race detector (go.dev/issue/78156).
-func (p *pipe) wakeAt(t time.Time) { p.wake.Reset(max(time.Until(t), time.Nanosecond)) }
+func (p *pipe) wakeAt(t time.Time) { p.wake.Reset(time.Until(t)) }
 
 func (p *pipe) push(s segment) {
 	p.mu.Lock()

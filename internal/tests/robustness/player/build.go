@@ -50,7 +50,7 @@ func Build(ctx context.Context, dir string, s Source, warnings io.Writer) (Playe
 	file := exactFile
 	if misfit != nil {
 		fmt.Fprintf(warnings, "Seeds won't replay, and have no clusters or pauses: %v. "+
-			"Put an installed Go 1.26 first on PATH, or adapt internal/tests/robustness/overlay.\n", misfit)
+			"Put an installed Go 1.27 first on PATH, or adapt internal/tests/robustness/overlay.\n", misfit)
 		c, file = compiler{dir: dir, replace: map[string]string{}}, plainFile
 	}
 	maps.Copy(c.replace, s.Replace)

@@ -21,7 +21,7 @@ var generous = Limits{Processor: time.Minute, Asleep: time.Minute}
 // enterModule changes to a new module that consists of one test file.
 func enterModule(t *testing.T, source string) {
 	t.Chdir(t.TempDir())
-	require.NoError(t, os.WriteFile("go.mod", []byte("module stub\n\ngo 1.26\n"), 0o600))
+	require.NoError(t, os.WriteFile("go.mod", []byte("module stub\n\ngo 1.27\n"), 0o600))
 	require.NoError(t, os.WriteFile("stub_test.go", []byte(source), 0o600))
 }
 

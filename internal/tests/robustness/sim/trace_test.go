@@ -19,9 +19,9 @@ func TestStorms(t *testing.T) {
 		trace.add(virtual.Event{At: at, Client: "client-1", Kind: virtual.KeepAlive, What: virtual.Sent})
 	}
 	storms := func(sessions, openedBy int, openedAt time.Duration) []workload.Found {
-		open := history.Call{Who: history.Who{Client: openedBy}, Op: "NewSession", Call: openedAt}
+		open := history.Call{Client: openedBy, Op: "NewSession", Call: openedAt}
 		h := slices.Repeat(history.History{{Call: &open}}, sessions)
-		return trace.storms(Plan{Plan: workload.Plan{Workers: 1}}, h)
+		return trace.storms(Plan{Workers: 1}, h)
 	}
 
 	assert.Empty(t, storms(renewals, client, at), "each renewal is the first of a session")

@@ -143,7 +143,7 @@ func TestTurnOf(t *testing.T) {
 func TestUnwantedKeys_OfCallsThatMayNotShare(t *testing.T) {
 	const s = time.Second
 	stray := func(seen bool, stays time.Duration, otherFailures ...time.Duration) bool {
-		r := oneNode(Plan{Setup: Setup{Intercepted: seen}})
+		r := oneNode(Plan{Intercepted: seen})
 		r.audit = &auditor{}
 		h := history.History{
 			{Life: &history.Life{Name: "a", Token: 5, Lease: 1, Created: 100 * s, Deleted: 6, Gone: 100*s + stays}},

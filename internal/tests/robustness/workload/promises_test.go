@@ -49,7 +49,7 @@ func TestLossDuringARelease(t *testing.T) {
 		trouble(r, s)
 
 		w := &worker{Node: r.Nodes[0]}
-		o := ownership{Hold: history.Hold{Name: name, Token: token, Lease: lease}, session: s}
+		o := ownership{Name: name, Token: token, Lease: lease, session: s}
 		w.checkReleased("Unlock", o, contexts.Ended(cause), called)
 		return len(r.violations) > 0
 	}

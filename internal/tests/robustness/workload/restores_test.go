@@ -79,7 +79,7 @@ func TestStuckCalls_AfterALostRequest(t *testing.T) {
 func TestStuckCalls_BehindAWrappedWatcher(t *testing.T) {
 	const s = time.Second
 	stuck := func(restored, deleted time.Duration) bool {
-		r := oneNode(Plan{TTLs: []int{6}, Restores: true, Setup: Setup{WrappedWatcher: true}})
+		r := oneNode(Plan{TTLs: []int{6}, Restores: true, WrappedWatcher: true})
 		return len(r.stuckCalls(history.History{
 			{Life: &history.Life{Name: "a", Token: 4, Lease: 1, Revived: true, Created: restored, Deleted: 9, Gone: deleted}},
 			{Call: &history.Call{Op: "Acquire", Name: "a", Lease: 1, Call: 10 * s, Return: time.Minute}},

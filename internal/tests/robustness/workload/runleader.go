@@ -13,7 +13,6 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/lock"
-	"example.com/etcd/concurrency/internal/tests/robustness/history"
 )
 
 // A candidacy is one call of RunLeader, with what the checks need to know about it.
@@ -204,9 +203,7 @@ func (c *candidacy) serve(running, ctx context.Context, e *concurrency.Election)
 // holdLeadership holds the leadership that RunLeader has acquired. If it was lost already, its context must have ended.
 func (c *candidacy) holdLeadership(running, ctx context.Context, e *concurrency.Election) {
 	o := ownership{
-		Hold: history.Hold{
-			Who: c.who, Name: runElection, Token: e.Rev(), Lease: int64(c.leaseOf(e.Session())), Rev: e.Header().GetRevision(),
-		},
+		Who: c.who, Name: runElection, Token: e.Rev(), Lease: int64(c.leaseOf(e.Session())), Rev: e.Header().GetRevision(),
 		guards: guardsOf(e), deadline: e.Session().Deadline, margin: c.margin,
 	}
 	switch {
@@ -271,7 +268,7 @@ func (c *candidacy) checkResult(t *term, err error) {
 		return
 	}
 
-	gone, isGone := c.audit.goneAt(ownership{Hold: history.Hold{Name: runElection, Token: t.token, Lease: int64(c.leaseOf(t.session))}})
+	gone, isGone := c.audit.goneAt(ownership{Name: runElection, Token: t.token, Lease: int64(c.leaseOf(t.session))})
 	if errors.Is(err, concurrency.ErrKeyDeleted) {
 		c.expect("loss", isGone, "RunLeader returned %q, and token %d exists", err, t.token)
 	}

@@ -220,7 +220,7 @@ func (w *worker) checkRejection(c call, owner history.Life, failure, err error) 
 		w.expect("denied", err != nil, "%s has succeeded although its function had failed", c.op)
 	}
 	if errors.Is(err, concurrency.ErrGuardFailed) && w.Plan.knowsKeys() {
-		_, gone := w.audit.goneAt(ownership{Hold: history.Hold{Name: owner.Name, Token: owner.Token, Lease: owner.Lease}})
+		_, gone := w.audit.goneAt(ownership{Name: owner.Name, Token: owner.Token, Lease: owner.Lease})
 		w.expect("guard", gone || owner.Token == neverCreated, "%s returned %q, and none of its guards is false", c.op, err)
 	}
 }

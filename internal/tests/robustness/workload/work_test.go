@@ -21,7 +21,7 @@ func TestHiddenLoss_WhenTheSessionEnds(t *testing.T) {
 		r := oneNode(Plan{})
 		r.rec = history.NewRecorderSince(time.Now().Add(-returned))
 		r.audit = &auditor{all: map[history.Ticket][]*history.Life{{Name: "a", Token: 5}: {{Lease: 1, Deleted: 6, Gone: evicted}}}}
-		o := ownership{Hold: history.Hold{Name: "a", Token: 5, Lease: 1}, ttl: time.Minute, service: s}
+		o := ownership{Name: "a", Token: 5, Lease: 1, ttl: time.Minute, service: s}
 
 		w := &worker{Node: r.Nodes[0]}
 		w.checkLossReported("Locks.Do", o, stopped, nil, nil)
