@@ -29,10 +29,10 @@ func (s *LeaderStatus) Leading() bool { return s.core.Leading() }
 func (s *LeaderStatus) Leader() Leader { return Leader(s.core.Leader()) }
 
 // Health returns nil if this process is the leader or a candidate and has a healthy session; see
-// [Session.Health]. Use it for readiness checks, not liveness checks: RunLeader recovers from an outage
-// without a restart.
+// [Session.Health]. Use it for readiness checks. During a backoff, the process is not a candidate. Health
+// then returns an error, which includes the error that has caused the backoff, if any.
 //
-// During a backoff, the process is not a candidate. Health then returns an error, which includes the
-// error that has caused the backoff, if any. Health also returns an error if the process has lost the
-// leadership and its work has not returned yet. The error says so.
+// From the moment at which the work's context is canceled until the work returns, the error wraps
+// [ErrStillWorking]. A liveness check should fail only for that error, and only if it lasts longer than
+// the work needs to stop. RunLeader recovers from all others without a restart.
 func (s *LeaderStatus) Health() error { return s.core.Health() }

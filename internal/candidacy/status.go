@@ -30,6 +30,9 @@ type leaderState struct {
 	observed observe.Leader
 }
 
+// ErrStillWorking is concurrency.ErrStillWorking.
+var ErrStillWorking = errors.New("concurrency: the work has not returned, although its term is over")
+
 var (
 	errNotRunning   = errors.New("concurrency: RunLeader is not running")
 	errNotCandidate = errors.New("concurrency: not a candidate in the election")
@@ -59,6 +62,8 @@ func (s *Status) Health() error {
 	switch {
 	case state.client == nil:
 		return errNotRunning
+	case state.working && !state.leading(): // a deposed leader does not campaign again meanwhile, however healthy etcd is
+		return notCandidate(fmt.Errorf("%w (it ended with: %w)", errs.Inner(ErrStillWorking), errs.Inner(state.endOfTerm())))
 	case state.session != nil && state.queued:
 		return state.health()
 	}
@@ -84,13 +89,10 @@ func (s leaderState) health() error {
 	if s.term == nil || s.leading() {
 		return s.session.Health()
 	}
-
-	cause := lock.DescribeLoss(context.Cause(s.term))
-	if s.working { // a deposed leader does not campaign again until then, however healthy etcd is
-		return notCandidate(fmt.Errorf("the work has not returned, although its term is over (it ended with: %w)", errs.Inner(cause)))
-	}
-	return notCandidate(cause)
+	return notCandidate(s.endOfTerm())
 }
+
+func (s leaderState) endOfTerm() error { return lock.DescribeLoss(context.Cause(s.term)) }
 
 func (s *Status) load() leaderState {
 	s.mu.Lock()
@@ -148,5 +150,8 @@ func (s *Status) workReturned() {
 }
 
 func (s *Status) ended(err error) {
+	if errors.Is(err, ErrStillWorking) { // the work has returned the error of Health, which is no longer true
+		err = errors.New(err.Error())
+	}
 	s.update(func(state *leaderState) { state.session, state.failure = nil, err })
 }

@@ -3,6 +3,7 @@ package api_test
 import (
 	"context"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -65,6 +66,9 @@ func TestHeld_ZeroValue(t *testing.T) {
 	var held concurrency.Held
 	require.Zero(t, held.Token())
 	require.Empty(t, held.Key())
+	earliest := time.Now().Add(time.Minute)
+	deadline := held.Deadline()
+	require.WithinRange(t, deadline, earliest, time.Now().Add(time.Minute))
 	require.NoError(t, held.Release(t.Context()))
 	require.NoError(t, context.Cause(held.Ctx()))
 	require.Nil(t, held.Ctx().Done())

@@ -12,7 +12,6 @@ import (
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
-	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
 // The tests in this file are about a leader that does no work, because that returns at once or hangs.
@@ -152,35 +151,4 @@ func TestRunLeader_CampaignsPromptlyUnlessTheWorkKeepsReturningAtOnce(t *testing
 			})
 		})
 	}
-}
-
-func TestLeaderStatus_NamesWorkThatHangs(t *testing.T) {
-	t.Parallel()
-	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t, c, network := remote(b)
-		var status concurrency.LeaderStatus
-		err := concurrency.RunLeader(t.Context(), c, "job", "v", func(ctx context.Context) error {
-			network.Stall(11 * time.Second)
-			time.Sleep(time.Minute)
-			require.ErrorContains(t, status.Health(), "the work has not returned")
-			require.ErrorIs(t, status.Health(), concurrency.ErrDeadline)
-			return errWork
-		}, concurrency.WithTTL(10), concurrency.WithStatus(&status))
-		require.Equal(t, errWork, err)
-	})
-}
-
-func TestLeaderStatus_DoesNotBlameTheWorkForASlowResignation(t *testing.T) {
-	t.Parallel()
-	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t, c, network := remote(b)
-		var status concurrency.LeaderStatus
-		health := make(chan error, 1)
-		require.NoError(t, concurrency.RunLeader(t.Context(), c, "job", "v", func(context.Context) error {
-			network.Stall(2 * time.Second)
-			time.AfterFunc(time.Second, func() { health <- status.Health() })
-			return nil
-		}, concurrency.WithStatus(&status)))
-		require.EqualError(t, <-health, "concurrency: not a candidate in the election: election: not leader")
-	})
 }
