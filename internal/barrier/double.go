@@ -10,7 +10,7 @@ import (
 
 // Double is one participant's handle of a double barrier.
 type Double struct {
-	session *lock.Session
+	session *lock.Lineage
 	prefix  string // of all keys
 	n       int
 
@@ -37,7 +37,7 @@ type round struct {
 }
 
 // NewDouble returns a handle of the double barrier for n participants. It sends no request.
-func NewDouble(s *lock.Session, name string, n int) Double {
+func NewDouble(s *lock.Lineage, name string, n int) Double {
 	return Double{session: s, prefix: name + "/", n: n}
 }
 

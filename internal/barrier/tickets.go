@@ -48,7 +48,7 @@ func (d *Double) tickets(stm *txn.Attempt) (tickets []lock.Ticket, last int64) {
 }
 
 func (d *Double) readTickets(ctx context.Context, opts ...v3.OpOption) (*v3.GetResponse, error) {
-	l := d.session.Pin().MustLease()
+	l := d.session.Pin().Lease()
 	opts = append(opts, v3.WithPrefix(), v3.WithKeysOnly())
 	return lease.Do(ctx, l, func(ctx context.Context) (*v3.GetResponse, error) {
 		return l.Conn().KV().Get(ctx, d.prefix+"waiters/", opts...)

@@ -60,7 +60,7 @@ func TestSession_CleanupLeavesTheLockOfAnEarlierCallAlone(t *testing.T) {
 		s, err := lease.Open(ctx, client, lease.Config{TTL: 60, ID: granted.ID, Ctx: ctx})
 		require.NoError(t, err)
 		s.Orphan()
-		return new(NewMutex(new(NewSession(s, "")), "lock"))
+		return new(NewMutex(new(NewSession(s, "").Lineage()), "lock"))
 	}
 	token, known := func() (int64, weak.Pointer[keyTable]) {
 		m := call()

@@ -15,7 +15,7 @@ func openSession(t *testing.T) *Session {
 	l, err := lease.Open(t.Context(), etcdtest.New(t).Client(t), lease.Config{TTL: 60, Ctx: t.Context()})
 	require.NoError(t, err)
 	t.Cleanup(l.Orphan)
-	return new(NewSession(l, ""))
+	return NewSession(l, "")
 }
 
 // isDone reports whether ctx has been canceled. Err would cancel it if that is due.
@@ -31,7 +31,7 @@ func isDone(ctx context.Context) bool {
 // A goroutine looks at a context after another handle has released the ticket, but before anybody
 // has canceled the context.
 func TestLossWatcher_ErrLooksAtTheTicket(t *testing.T) {
-	m := NewMutex(openSession(t), "lock")
+	m := NewMutex(new(openSession(t).Lineage()), "lock")
 	require.ErrorIs(t, m.Do(t.Context(), func(work context.Context) error {
 		owned := m.Ctx()
 		require.NoError(t, owned.Err())
@@ -58,7 +58,7 @@ func TestLossWatcher_ContextsEndBeforeTheDeletion(t *testing.T) {
 	s := openSession(t)
 
 	t.Run("OtherHandle", func(t *testing.T) {
-		first, second := NewMutex(s, "shared"), NewMutex(s, "shared")
+		first, second := NewMutex(new(s.Lineage()), "shared"), NewMutex(new(s.Lineage()), "shared")
 		require.NoError(t, first.Lock(t.Context()))
 		require.NoError(t, second.Lock(t.Context()))
 		owned := second.Ctx()
@@ -74,7 +74,7 @@ func TestLossWatcher_ContextsEndBeforeTheDeletion(t *testing.T) {
 
 	// Once a watcher is off the ticket's list, the release of another handle may overtake that of its own.
 	t.Run("ReleasingHandle", func(t *testing.T) {
-		m := NewMutex(s, "released")
+		m := NewMutex(new(s.Lineage()), "released")
 		require.NoError(t, m.Lock(t.Context()))
 		owned := m.Ctx()
 
@@ -102,7 +102,7 @@ func TestLossWatcher_EndWaitsForNoSession(t *testing.T) {
 	program := &lockedContext{Context: t.Context()}
 	l, err := lease.Open(t.Context(), etcdtest.New(t).Client(t), lease.Config{TTL: 60, Ctx: program})
 	require.NoError(t, err)
-	m := NewMutex(new(NewSession(l, "")), "lock")
+	m := NewMutex(new(NewSession(l, "").Lineage()), "lock")
 	require.NoError(t, m.Lock(t.Context()))
 	owned := m.Ctx()
 

@@ -22,7 +22,7 @@ const (
 // The delay has to follow all other steps of the call. Then neither other calls nor Close wait for it, and a
 // deadline that passes meanwhile does not hide the loss.
 func (s *Session) DelayIfLost(ctx context.Context) (delay func()) {
-	l := s.MustLease()
+	l := s.Lease()
 	expired := l.Lost().Err() != nil && l.Err() == lease.ErrSessionExpired // on a closed client, upstream sends no request either
 	if !expired {
 		return func() {}

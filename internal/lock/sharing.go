@@ -38,7 +38,7 @@ func (s *Session) send(ctx context.Context, via sharing, call batch.Call) batch.
 	switch {
 	case via == sharesInGroup:
 		return s.group.batcher.Do(ctx, call)
-	case via == sharesInClient && s.MustLease().Conn().SendsAtOnce():
+	case via == sharesInClient && s.Lease().Conn().SendsAtOnce():
 		return s.mutexes.Do(ctx, call)
 	}
 	return batch.Alone(ctx, call)
@@ -54,7 +54,7 @@ func (s *Session) mayFindKey(key string) bool {
 	u := &s.group.uncontended
 	k := s.peekKey(key)
 	likely := k.users > 1 || k.ticket != 0 || len(k.deleting) > 0
-	return likely || s.MustLease().AdoptedAt() != 0 && !u.short.Load() && u.n.Load() < minFreeOnAdopted
+	return likely || s.Lease().AdoptedAt() != 0 && !u.short.Load() && u.n.Load() < minFreeOnAdopted
 }
 
 // mutexBatchers has the batcher for the Mutexes of each client, for as long as a session refers to it.

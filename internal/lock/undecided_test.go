@@ -9,10 +9,10 @@ import (
 // A session may campaign for millions of names.
 func TestUndecided_KeepsNothingOfCampaignsThatHaveEnded(t *testing.T) {
 	var u undecided
-	call := &lockCall{txn: joinTxn{key: "election/1"}}
-	removeFirst, removeSecond := u.add(nil, call), u.add(nil, call)
+	txn := joinTxn{key: "election/1"}
+	removeFirst, removeSecond := u.add(&lockCall{txn: txn}), u.add(&lockCall{txn: txn})
 	removeFirst()
-	require.Len(t, u.byKey[call.txn.key], 1)
+	require.Len(t, u.byKey[txn.key], 1)
 	removeSecond()
 	require.Empty(t, u.byKey)
 }

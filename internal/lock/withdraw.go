@@ -46,7 +46,7 @@ func (h *Handle) addWaiting(call *lockCall, cancel context.CancelCauseFunc) (rem
 func (h *Handle) withdrawOnceWaiting(ctx context.Context, call *lockCall) (_ context.Context, end func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var remove func()
-	call.onWait = func(int64) {
+	call.onWait = func() {
 		if remove == nil {
 			remove = h.addWaiting(call, cancel)
 		}
