@@ -48,9 +48,9 @@ func TestSnapshot_IgnoresTheDeletionOfAnEarlierTicket(t *testing.T) {
 		prefix: "line/", mine: Ticket{"line/mine", 7}, ahead: []Ticket{{"line/rival", 6}},
 		complete: true, header: &pb.ResponseHeader{Revision: 7},
 	}
-	deletionAt := func(rev int64) v3.WatchResponse {
+	deletionAt := func(rev int64) watch.Response {
 		kv := &mvccpb.KeyValue{Key: []byte("line/rival"), ModRevision: rev}
-		return v3.WatchResponse{Header: &pb.ResponseHeader{Revision: rev}, Events: []*v3.Event{{Type: v3.EventTypeDelete, Kv: kv}}}
+		return watch.Response{Header: &pb.ResponseHeader{Revision: rev}, Events: []*v3.Event{{Type: v3.EventTypeDelete, Kv: kv}}}
 	}
 
 	s.apply(deletionAt(5))
@@ -128,7 +128,7 @@ func (h *lineHistory) play() string {
 			var gone, stale bool
 			if h.follows {
 				gone, stale = h.snapshot.apply(resp)
-			} else if stale = watch.Missed(resp, h.snapshot.header.Revision); stale && len(resp.Events) > 0 {
+			} else if stale = resp.Missed(h.snapshot.header.Revision); stale && len(resp.Events) > 0 {
 				h.follows, created = true, h.watch() // which calls for a read
 				continue
 			}
@@ -198,19 +198,19 @@ func (h *lineHistory) watch() (created bool) {
 }
 
 // response is what the watch delivers next: that it has begun, or some more of what happened.
-func (h *lineHistory) response(created bool) v3.WatchResponse {
+func (h *lineHistory) response(created bool) watch.Response {
 	if created {
 		switch h.IntN(10) {
 		case 0:
-			return v3.WatchResponse{Canceled: true}
+			return watch.Response{Canceled: true}
 		case 1: // kept from before: what it said when it began was for another wait
 			h.told = min(h.told, h.snapshot.header.Revision)
 		default:
-			return v3.WatchResponse{Header: &pb.ResponseHeader{Revision: h.told}, Created: true}
+			return watch.Response{Header: &pb.ResponseHeader{Revision: h.told}, Created: true}
 		}
 	}
 	until := h.told + int64(h.IntN(int(h.rev-h.told)+1))
-	resp := v3.WatchResponse{Header: &pb.ResponseHeader{Revision: until}}
+	resp := watch.Response{Header: &pb.ResponseHeader{Revision: until}}
 	for _, d := range h.deletions {
 		// Farther back two keys are watched.
 		watched := h.follows || d.Key == h.snapshot.mine.Key || d.Key == h.snapshot.toWatch().Key

@@ -91,7 +91,7 @@ func (silentWatcher) Watch(ctx context.Context, _ string, _ ...v3.OpOption) v3.W
 // Each of two watches delivers what has happened to its own part. The other part may have changed before.
 func TestEventsOfOneOfSeveralWatchesAreNoSnapshot(t *testing.T) {
 	deletion := &v3.Event{Type: v3.EventTypeDelete, Kv: &mvccpb.KeyValue{Key: []byte("a"), ModRevision: 9}}
-	resp := v3.WatchResponse{Header: &pb.ResponseHeader{Revision: 9}, Events: []*v3.Event{deletion}}
+	resp := watch.Response{Header: &pb.ResponseHeader{Revision: 9}, Events: []*v3.Event{deletion}}
 	for n, whole := range map[int]bool{1: true, 2: false} {
 		a := &Attempt{options: Options{Level: Serializable, SeesDeletion: true}, reads: newCache()}
 		watched := []query{{begin: "a"}, {begin: "b"}}

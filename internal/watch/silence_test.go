@@ -86,7 +86,7 @@ func TestWatchesLeaveAStaleMember(t *testing.T) {
 				c.revision.Store(tc.revision)
 				_, stop = c.watch(t, 1, failoverTimeout)
 				defer stop()
-				require.True(t, Contradicted(next(all[0])))
+				require.True(t, next(all[0]).Contradicted)
 				require.LessOrEqual(t, time.Since(began), failoverTimeout/2+eventDelay)
 
 				if tc.leave {

@@ -77,16 +77,16 @@ func TestMissed(t *testing.T) {
 	at := func(rev int64) *pb.ResponseHeader { return &pb.ResponseHeader{Revision: rev} }
 	for _, tc := range []struct {
 		name   string
-		resp   v3.WatchResponse
+		resp   Response
 		missed bool
 	}{
-		{"created at the revision of the read", v3.WatchResponse{Created: true, Header: at(5)}, false},
-		{"created on a member that lags", v3.WatchResponse{Created: true, Header: at(4)}, false},
-		{"created later", v3.WatchResponse{Created: true, Header: at(6)}, true},
-		{"created by a gRPC proxy", v3.WatchResponse{Created: true, Header: at(0)}, true},
-		{"broken", v3.WatchResponse{Canceled: true}, true},
+		{"created at the revision of the read", Response{Created: true, Header: at(5)}, false},
+		{"created on a member that lags", Response{Created: true, Header: at(4)}, false},
+		{"created later", Response{Created: true, Header: at(6)}, true},
+		{"created by a gRPC proxy", Response{Created: true, Header: at(0)}, true},
+		{"broken", Response{Canceled: true}, true},
 	} {
-		require.Equal(t, tc.missed, Missed(tc.resp, 5), tc.name)
+		require.Equal(t, tc.missed, tc.resp.Missed(5), tc.name)
 	}
 }
 
@@ -107,7 +107,7 @@ func TestWatchAll(t *testing.T) {
 }
 
 // next returns the next response.
-func next(w *Watcher) v3.WatchResponse { return <-w.Events() }
+func next(w *Watcher) Response { return <-w.Events() }
 
 // pass lets virtual time pass.
 func pass(d time.Duration) {

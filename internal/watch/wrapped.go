@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	v3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/metadata"
 
@@ -23,7 +24,7 @@ type wrapped struct {
 	opened  atomic.Bool // a call of Watch has returned, so the gRPC stream has had its login
 }
 
-func (w *wrapped) watch(s spec, handle func(v3.WatchResponse)) (cancel func()) {
+func (w *wrapped) watch(s spec, handle func(Response)) (cancel func()) {
 	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(contexts.CallerOf(s.ctx).Values(), w.md))
 	opts := append([]v3.OpOption{v3.WithRev(s.from), v3.WithCreatedNotify()}, s.opts...)
 	go func() {
@@ -34,10 +35,14 @@ func (w *wrapped) watch(s spec, handle func(v3.WatchResponse)) (cancel func()) {
 			case resp, open := <-responses:
 				if !open || resp.Err() != nil {
 					w.ended(resp.Err())
-					handle(v3.WatchResponse{Canceled: true})
+					handle(Response{Canceled: true})
 					return
 				}
-				handle(resp)
+				h := resp.Header // not a pointer before client/v3 3.7
+				header := &pb.ResponseHeader{
+					ClusterId: h.GetClusterId(), MemberId: h.GetMemberId(), Revision: h.GetRevision(), RaftTerm: h.GetRaftTerm(),
+				}
+				handle(Response{Header: header, Events: resp.Events, Created: resp.Created})
 			case <-ctx.Done():
 				// The client closes the channel only when its next attempt to reach a server ends.
 				return
