@@ -110,7 +110,7 @@ func (l *Lease) finish(ctx context.Context, r Remainder) {
 	// Wait for etcd with a read. A write could be held up in a frozen member, and be applied after Disclose. The read also
 	// ends the loop once the lease has expired, in case only writes fail.
 	for done := false; !done; {
-		status, err := retry.Call(readCtx, l.shared.Caller(l.FailoverTimeout(), nil), l.timeToLive)
+		status, err := retry.Call(readCtx, l.shared.Policy(l.FailoverTimeout(), nil), l.timeToLive)
 		if err != nil || status.fromDouble {
 			return
 		}

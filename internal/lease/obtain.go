@@ -24,7 +24,7 @@ type leaseStatus struct {
 
 // grant requests a new lease with the TTL in seconds. As with a renewal, the expiry counts from when the request was sent;
 // see [clock].
-func (l *Lease) grant(ctx context.Context, ttl int64, caller *retry.Caller) (got leaseStatus, err error) {
+func (l *Lease) grant(ctx context.Context, ttl int64, policy *retry.Policy) (got leaseStatus, err error) {
 	// The server chooses the ID, so each retry or hedge may create another lease. The unused ones have no keys, and expire.
 	// If all requests asked for the same ID, a delayed one could revive the lease after it was revoked.
 	send := func(ctx context.Context) (leaseStatus, error) {
@@ -39,7 +39,7 @@ func (l *Lease) grant(ctx context.Context, ttl int64, caller *retry.Caller) (got
 		}, nil
 	}
 	if l.shared.Conn.LeaseService() != nil {
-		got, err = retry.Call(ctx, caller, send)
+		got, err = retry.Call(ctx, policy, send)
 	} else { // client.Lease is wrapped, and the wrapper decides about retries
 		l.shared.Conn.Connect()
 		got, err = retry.Read(ctx, l.shared.Conn, send)
@@ -53,8 +53,8 @@ func (l *Lease) grant(ctx context.Context, ttl int64, caller *retry.Caller) (got
 }
 
 // adopt requests the status of an existing lease. It fails if the safety margin is not shorter than the TTL of that lease.
-func (l *Lease) adopt(ctx context.Context, caller *retry.Caller) (leaseStatus, error) {
-	got, err := retry.Call(ctx, caller, l.timeToLive)
+func (l *Lease) adopt(ctx context.Context, policy *retry.Policy) (leaseStatus, error) {
+	got, err := retry.Call(ctx, policy, l.timeToLive)
 	if err == nil && l.clock.margin >= got.ttl {
 		err = marginError{l.clock.margin, got.ttl}
 	}
@@ -66,8 +66,8 @@ func (l *Lease) adopt(ctx context.Context, caller *retry.Caller) (leaseStatus, e
 // The revision in the header of TimeToLive may be too old, because the member may not have applied the newest writes yet.
 // So currentRevision sends a transaction that contains only an empty nested transaction. That changes nothing and needs no
 // permission, but goes through the Raft log like a write.
-func (l *Lease) currentRevision(ctx context.Context, caller *retry.Caller) (int64, error) {
-	resp, err := retry.Call(ctx, caller, func(ctx context.Context) (*v3.TxnResponse, error) {
+func (l *Lease) currentRevision(ctx context.Context, policy *retry.Policy) (int64, error) {
+	resp, err := retry.Call(ctx, policy, func(ctx context.Context) (*v3.TxnResponse, error) {
 		return l.shared.Conn.KV().Txn(ctx).Then(v3.OpTxn(nil, nil, nil)).Commit()
 	})
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 // It returns ctx.Err() or the error of [Lease.Err] if ctx is done, the client is closed or the lease is
 // lost before the response. A response that the lease does not exist ends the session.
 func Do[R any](ctx context.Context, l *Lease, send func(context.Context) (R, error)) (R, error) {
-	resp, err := retry.Call(ctx, &l.caller, send)
+	resp, err := retry.Call(ctx, &l.policy, send)
 	if l.shared.Conn.ConnClosed(err) {
 		l.end(clientClosed)
 	}
@@ -65,8 +65,8 @@ func DoShared[R any](
 ) (R, error) {
 	ctx, cancel := contexts.Join(ctx, l.Conn().Ctx())
 	defer cancel()
-	return retry.Call(ctx, &retry.Caller{
-		Client: l.shared.Conn, FailoverTimeout: l.FailoverTimeout(), OnResponse: l.caller.OnResponse, OnRetry: onRetry,
+	return retry.Call(ctx, &retry.Policy{
+		Client: l.shared.Conn, FailoverTimeout: l.FailoverTimeout(), OnResponse: l.policy.OnResponse, OnRetry: onRetry,
 	}, send)
 }
 

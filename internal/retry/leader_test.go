@@ -18,12 +18,12 @@ func TestCall_RequiresALeader(t *testing.T) {
 	for user, ctx := range map[string]context.Context{
 		"": t.Context(), "guest": metadata.AppendToOutgoingContext(t.Context(), "user", "guest"),
 	} {
-		caller, retries := newCaller(time.Hour), 0
-		caller.OnRetry = func(ctx context.Context, _ error) {
+		policy, retries := newPolicy(time.Hour), 0
+		policy.OnRetry = func(ctx context.Context, _ error) {
 			retries++
 			require.False(t, RequiresLeader(ctx) || contexts.IsRepeatable(ctx), "hooks get the caller's context")
 		}
-		_, err := Call(ctx, caller, func(ctx context.Context) (int, error) {
+		_, err := Call(ctx, policy, func(ctx context.Context) (int, error) {
 			require.True(t, RequiresLeader(ctx))
 			require.True(t, contexts.IsRepeatable(ctx))
 			md, _ := metadata.FromOutgoingContext(ctx)

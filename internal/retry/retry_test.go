@@ -43,7 +43,7 @@ func (s *sent) call() (n int, end func()) {
 func TestCall_HedgingSchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &sent{began: time.Now()}
-		answer, err := Call(t.Context(), newCaller(6*time.Second), func(ctx context.Context) (int, error) {
+		answer, err := Call(t.Context(), newPolicy(6*time.Second), func(ctx context.Context) (int, error) {
 			n, end := s.call()
 			defer end()
 			if n == 1 {
@@ -77,7 +77,7 @@ func TestCall_HedgesAreSpread(t *testing.T) {
 			calls.Go(func() {
 				ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 				defer cancel()
-				_, err := Call(ctx, newCaller(6*time.Second), func(ctx context.Context) (int, error) {
+				_, err := Call(ctx, newPolicy(6*time.Second), func(ctx context.Context) (int, error) {
 					n, end := s.call()
 					defer end()
 					<-ctx.Done()
@@ -99,7 +99,7 @@ func TestCall_HedgesAreSpread(t *testing.T) {
 func TestCall_NoHedgeWhileRetrying(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &sent{began: time.Now()}
-		_, err := Call(t.Context(), newCaller(6*time.Second), func(ctx context.Context) (int, error) {
+		_, err := Call(t.Context(), newPolicy(6*time.Second), func(ctx context.Context) (int, error) {
 			n, end := s.call()
 			defer end()
 			switch spent := time.Since(s.began); {
@@ -126,7 +126,7 @@ func TestCall_FirstResponseCounts(t *testing.T) {
 		s := &sent{began: time.Now()}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		answer, err := Call(ctx, newCaller(6*time.Second), func(ctx context.Context) (int, error) {
+		answer, err := Call(ctx, newPolicy(6*time.Second), func(ctx context.Context) (int, error) {
 			n, end := s.call()
 			defer end()
 			switch n {
@@ -156,7 +156,7 @@ func TestCall_ReachesAnotherMember(t *testing.T) {
 		for _, between := range []int{none, 2, 3} { // the call of this Call after which another one comes
 			synctest.Test(t, func(t *testing.T) {
 				s := &sent{began: time.Now()}
-				_, err := Call(t.Context(), newCaller(failoverTimeout), func(ctx context.Context) (int, error) {
+				_, err := Call(t.Context(), newPolicy(failoverTimeout), func(ctx context.Context) (int, error) {
 					n, end := s.call()
 					defer end()
 					turn := n - 1
@@ -186,14 +186,14 @@ func TestCall_CanceledContext(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	for range 100 {
-		_, err := Call(ended, newCaller(time.Hour), func(context.Context) (int, error) {
+		_, err := Call(ended, newPolicy(time.Hour), func(context.Context) (int, error) {
 			t.Error("it was sent")
 			return 0, nil
 		})
 		require.Equal(t, context.Canceled, err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	_, err := Call(ctx, newCaller(time.Hour), func(context.Context) (int, error) {
+	_, err := Call(ctx, newPolicy(time.Hour), func(context.Context) (int, error) {
 		cancel()
 		return 0, errors.New("called off")
 	})
@@ -208,7 +208,7 @@ func TestCall_LeaksNothing(t *testing.T) {
 	const n = 10_000
 	calls := func() int64 {
 		for range n {
-			_, err := Call(until, newCaller(time.Hour), func(context.Context) (int, error) { return 0, nil })
+			_, err := Call(until, newPolicy(time.Hour), func(context.Context) (int, error) { return 0, nil })
 			require.NoError(t, err)
 		}
 		runtime.GC()
@@ -254,14 +254,14 @@ func TestAnswered(t *testing.T) {
 	}
 }
 
-func TestCaller_CtxEndsAllCalls(t *testing.T) {
+func TestPolicy_CtxEndsAllCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		caller, requests := newCaller(time.Hour), 0
+		policy, requests := newPolicy(time.Hour), 0
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		caller.Ctx = ctx
+		policy.Ctx = ctx
 		for range 2 {
-			_, err := Call(t.Context(), caller, func(ctx context.Context) (int, error) {
+			_, err := Call(t.Context(), policy, func(ctx context.Context) (int, error) {
 				requests++
 				return 0, respondAfter(time.Minute)(ctx)
 			})
@@ -277,21 +277,21 @@ func TestCall_NoRetryOnAClosedClient(t *testing.T) {
 		time.AfterFunc(time.Second, func() { client.Close() })
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		caller := &Caller{Client: NewClient(client), FailoverTimeout: time.Hour}
-		_, err := Call(ctx, caller, func(context.Context) (int, error) { return 0, rpctypes.ErrNoLeader })
+		policy := &Policy{Client: NewClient(client), FailoverTimeout: time.Hour}
+		_, err := Call(ctx, policy, func(context.Context) (int, error) { return 0, rpctypes.ErrNoLeader })
 		require.Equal(t, context.Canceled, err)
 		require.Equal(t, time.Second, time.Since(began))
 	})
 }
 
 func TestCall_Allocations(t *testing.T) {
-	caller := newCaller(time.Hour)
+	policy := newPolicy(time.Hour)
 	allocs := testing.AllocsPerRun(100, func() {
-		_, _ = Call(t.Context(), caller, func(context.Context) (int, error) { return 0, nil })
+		_, _ = Call(t.Context(), policy, func(context.Context) (int, error) { return 0, nil })
 	})
 	require.LessOrEqual(t, allocs, 5.0)
 }
 
-func newCaller(failoverTimeout time.Duration) *Caller {
-	return &Caller{Client: NewClient(&v3.Client{}), FailoverTimeout: failoverTimeout}
+func newPolicy(failoverTimeout time.Duration) *Policy {
+	return &Policy{Client: NewClient(&v3.Client{}), FailoverTimeout: failoverTimeout}
 }
