@@ -43,7 +43,7 @@ func (k *sharedKey) updateTicket(rev int64, update func(*sharedKey)) {
 // mayDiffer reports whether a call may see other tickets than the call that has brought the ticket in use.
 func (k *sharedKey) mayDiffer(caller *contexts.Caller) bool { return caller != nil || k.caller != nil }
 
-// setApart gives the ticket that a call has met a state of its own, if it may exist beside the ticket in use.
+// setApart gives the ticket with the revision a state of its own, if it and the ticket in use may be those of two tenants.
 func (k *sharedKey) setApart(rev int64, caller *contexts.Caller) {
 	if k.ticket == 0 || k.ticket == rev || k.apart[rev] != nil || !k.mayDiffer(caller) {
 		return

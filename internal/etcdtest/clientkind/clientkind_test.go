@@ -20,7 +20,7 @@ func TestVariableDecidesWhetherCallsShare(t *testing.T) {
 		})
 		require.NoError(t, err)
 		defer c.Close()
-		require.Equal(t, shares, rawclient.New(c).Shares(t.Context()), "kind %q", kind)
+		require.Equal(t, shares, rawclient.New(c).Unseen(), "kind %q", kind)
 		require.Equal(t, shares, Pick(true, false), "kind %q", kind)
 	}
 }

@@ -27,6 +27,6 @@ func TestClientKind_FixturesGiveTheSelectedOne(t *testing.T) {
 func requireSelectedKind(t *testing.T, clients ...*clientv3.Client) {
 	t.Helper()
 	for i, c := range clients {
-		require.Equal(t, !clientkind.Intercepted(), rawclient.New(c).Shares(t.Context()), "whether the calls of client %d share", i)
+		require.Equal(t, !clientkind.Intercepted(), rawclient.New(c).Unseen(), "whether the calls of client %d share", i)
 	}
 }
