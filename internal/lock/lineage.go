@@ -1,17 +1,17 @@
 package lock
 
 import (
-	"context"
 	"time"
 
 	v3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency/internal/hooks"
+	"example.com/etcd/concurrency/internal/lease"
 	"example.com/etcd/concurrency/internal/retry"
 )
 
 // A Lineage is the state behind a concurrency.Session: a [Session] for each lease that it has had; see [origin]. Other packages
-// reach a lease only through [Lineage.Pin], so they can't rely on one that is replaced later.
+// reach a lease only by pinning it, so they can't rely on one that is replaced later.
 type Lineage struct{ first Session }
 
 // Lineage returns the lineage that begins with s.
@@ -43,7 +43,7 @@ func (l *Lineage) current() *Session {
 	return l.first.origin.latest.Load()
 }
 
-// Pin returns the Session of the latest lease, which is never replaced afterwards. l may be nil.
+// Pin returns the Session of the latest lease, which is never replaced afterwards. l may be nil too.
 func (l *Lineage) Pin() *Session {
 	if l != nil {
 		l.first.origin.pin()
@@ -51,20 +51,11 @@ func (l *Lineage) Pin() *Session {
 	return l.current()
 }
 
-// Orphan implements concurrency.Session.Orphan.
-func (l *Lineage) Orphan() {
-	if s := l.Pin(); s.lease != nil {
-		s.origin.dismiss()
-		s.lease.Orphan()
-	}
-}
-
-// Close implements concurrency.Session.CloseContext.
-func (l *Lineage) Close(ctx context.Context) error {
+// Dismiss ends the calls that wait out an outage, and returns the pinned lease, which the caller closes or orphans.
+func (l *Lineage) Dismiss() *lease.Lease {
 	s := l.Pin()
-	if s.lease == nil {
-		return nil
+	if s.origin != nil {
+		s.origin.dismiss()
 	}
-	s.origin.dismiss()
-	return s.lease.Close(ctx, CleanupWait)
+	return s.Lease()
 }

@@ -78,7 +78,7 @@ func TestLossWatcher_ContextsEndBeforeTheDeletion(t *testing.T) {
 		require.NoError(t, m.Lock(t.Context()))
 		owned := m.Ctx()
 
-		table := s.mustTable()
+		table := s.table
 		table.mu.Lock() // keeps the watcher on the list
 		defer table.mu.Unlock()
 		go m.beginRelease(m.hold.ref)

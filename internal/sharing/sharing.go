@@ -14,16 +14,13 @@ import (
 
 // A Rule decides for the calls of one client.
 type Rule struct {
-	client *rawclient.Client
-	keys   contexts.Keys
+	Raw  *rawclient.Client
+	keys contexts.Keys
 }
-
-// For returns the rule for the calls of client.
-func For(client *rawclient.Client) *Rule { return &Rule{client: client} }
 
 // Shares reports whether a call with ctx may share with all others for which that is true.
 func (r *Rule) Shares(ctx context.Context) bool {
-	return r.client.Unseen() && contexts.ScopeOf(ctx) == ""
+	return r.Raw.Unseen() && contexts.ScopeOf(ctx) == ""
 }
 
 // BeginCall returns the context for the requests of a call. Unless the call [Rule.Shares], it also returns a Caller, whose
