@@ -16,7 +16,7 @@ import (
 	"example.com/etcd/concurrency/internal/tests/docs/writes"
 )
 
-// retryCheckpoint writes again after an error, as elections.md describes.
+// retryCheckpoint is that of ExampleElection_IsLeader.
 func retryCheckpoint(ctx context.Context, e *concurrency.Election, value string) error {
 	const key = "checkpoints/cleaner"
 	for timeout := 2 * time.Second; ctx.Err() == nil; timeout = min(2*timeout, time.Minute) {

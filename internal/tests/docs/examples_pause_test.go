@@ -18,10 +18,11 @@ import (
 )
 
 // worstMoments has the examples that work while they hold something. Each is paused just before its write, or, if it has
-// none, in its work. ExampleLocks_shards is missing, because its work only waits; examples/shards has such a test.
+// none, in its work. The work of ExampleLocks_shards and ExampleLeaderStatus_Health only waits; examples/shards has such a test.
 var worstMoments = []struct{ example, before string }{
 	{"Example", `fmt.Println("shipping`},
 	{"ExampleLocks_Do", `ctx, cancel := context.WithTimeout(ctx,`},
+	{"ExampleLocks_Do_withPermit", `fmt.Println("packing`},
 	{"ExampleLocks_Acquire", `fmt.Println("importing"`},
 	{"ExampleShared", `write := `},
 	{"ExampleWithGuard", `stm.Put(`},
@@ -38,6 +39,7 @@ var worstMoments = []struct{ example, before string }{
 	{"ExampleLeaderStatus", `resp, err := client.Txn(`},
 	{"ExampleElection_Campaign", `if err := election.Proclaim(`},
 	{"ExampleElection_Campaign", `if err := election.Resign(`},
+	{"ExampleElection_IsLeader", `stm.Put(`},
 	{"ExampleBarrier", `var workers `},
 	{"ExampleDoubleBarrier", `return barrier.Leave(`},
 	{"Example_failover", `ctx, cancel := context.WithTimeout(ctx,`},
@@ -100,6 +102,7 @@ func withPauses(t *testing.T) variant {
 	}
 	examples.replace(t, "ExampleLeaderStatus", `Txn(r.Context())`, `Txn(context.WithoutCancel(r.Context()))`)
 	examples.replace(t, "ExampleRunLeader", `WithAbortContext(ctx)`, `WithAbortContext(context.WithoutCancel(ctx))`)
+	examples.replace(t, "ExampleElection_IsLeader", `WithAbortContext(attempt)`, `WithAbortContext(context.WithoutCancel(attempt))`)
 
 	// Discard the worker. That of the former holder would wait at the successor's barrier, and keep its process from ending.
 	examples.replace(t, "ExampleBarrier", `workers.Go(`, `_ = (`)

@@ -35,6 +35,12 @@ var thousandItems = []struct {
 		`// Output:`:    "}\n// Output:",
 	}, strings.Repeat("the order is paid\n", 1000)},
 
+	{"ExampleLocks_Do_withPermit", map[string]string{
+		`pack := `:   `for i := range 1000 { pack := `,
+		`"42"`:       `fmt.Sprint(i)`,
+		`// Output:`: "}\n// Output:",
+	}, strings.Repeat("packing order 42\n", 1000)},
+
 	{"ExampleLocks_Acquire", map[string]string{
 		`for _, file := range []string{"a.csv", "b.csv"}`: `for file := 1; file <= 1000; file++`,
 	}, countTo1000("importing %d\n")},

@@ -12,7 +12,7 @@ import (
 	"example.com/etcd/concurrency/concurrencytest"
 )
 
-// doWithPermit nests two calls as locks.md describes.
+// doWithPermit is that of ExampleLocks_Do_withPermit.
 func doWithPermit(ctx context.Context, locks *concurrency.Locks, order string,
 	work func(context.Context, *concurrency.Held) error,
 ) error {

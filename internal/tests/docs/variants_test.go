@@ -34,6 +34,7 @@ func newVariant(t *testing.T) variant {
 // machine may stall.
 func (v variant) tolerateStalls(t *testing.T) {
 	v.replace(t, "ExampleLocks_Acquire", "MaxWait(0)", "MaxWait(time.Minute)")
+	v.replace(t, "ExampleLocks_Do_withPermit", "MaxWait(time.Second)", "MaxWait(time.Minute)")
 }
 
 // asExample turns the first program of a page into an example, and adds the other blocks to its end.
