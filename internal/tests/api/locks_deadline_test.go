@@ -11,6 +11,15 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
+// requirePastDeadline checks that the deadline has passed in each form in which a program may hand it on.
+func requirePastDeadline(t *testing.T, held *concurrency.Held) {
+	t.Helper()
+	deadline := held.Deadline()
+	require.Negative(t, time.Until(deadline)-time.Minute, "a margin must not make it overflow")
+	require.Negative(t, time.Until(deadline))
+	require.Positive(t, deadline.Unix(), "the zero time and 0 mean that there is no deadline")
+}
+
 func TestHeldDeadline_IsWhenAnOutageEndsTheLock(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		held := mustAcquire(t, s.Locks, "lock")
@@ -23,7 +32,7 @@ func TestHeldDeadline_IsWhenAnOutageEndsTheLock(t *testing.T) {
 		s.network.Stall(time.Minute)
 		<-held.Ctx().Done()
 		require.Zero(t, time.Since(last))
-		require.Zero(t, held.Deadline())
+		requirePastDeadline(t, held)
 	}, concurrency.WithTTL(10))
 }
 
@@ -42,17 +51,17 @@ func TestHeldDeadline_IsThatOfAnExtraSession(t *testing.T) {
 	})
 }
 
-func TestHeldDeadline_IsZeroAfterAReleaseOrALoss(t *testing.T) {
+func TestHeldDeadline_IsPastAfterAReleaseOrALoss(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		released := mustAcquire(t, s.Locks, "released")
 		require.NoError(t, released.Release(t.Context()))
-		require.Zero(t, released.Deadline())
+		requirePastDeadline(t, released)
 
 		evicted := mustAcquire(t, s.Locks, "evicted")
 		_, err := s.outside.Delete(t.Context(), evicted.Key())
 		require.NoError(t, err)
 		require.ErrorIs(t, cause(t, evicted.Ctx()), concurrency.ErrKeyDeleted)
-		require.Zero(t, evicted.Deadline())
+		requirePastDeadline(t, evicted)
 	})
 }
 
@@ -65,7 +74,7 @@ func TestHeldDeadline_OutlastsCloseUntilTheRelease(t *testing.T) {
 		require.Positive(t, time.Until(first.Deadline()))
 
 		require.NoError(t, first.Release(t.Context()))
-		require.Zero(t, first.Deadline(), "although the session lives on for the other lock")
+		requirePastDeadline(t, first) // although the session lives on for the other lock
 		require.NoError(t, second.Release(t.Context()))
 		require.NoError(t, closing.Wait(t))
 	})
