@@ -59,23 +59,15 @@ func (s *Status) Leader() observe.Leader {
 // Health implements concurrency.LeaderStatus.Health.
 func (s *Status) Health() error {
 	state := s.load()
-	switch {
-	case state.client == nil:
-		return errNotRunning
-	case state.working && !state.leading(): // a deposed leader does not campaign again meanwhile, however healthy etcd is
+	if state.working && !state.leading() { // a deposed leader does not campaign again meanwhile, however healthy etcd is
 		return notCandidate(fmt.Errorf("%w (it ended with: %w)", errs.Inner(ErrStillWorking), errs.Inner(state.endOfTerm())))
-	case state.session != nil && state.queued:
-		return state.health()
 	}
 
-	conn := state.client.Conn
-	switch {
-	case state.failure == nil:
-		return conn.Explain(errNotCandidate)
-	case lease.TimedOut(state.failure):
-		return notCandidate(conn.Diagnose(state.failure))
+	err := state.health()
+	if errors.Is(err, ErrStillWorking) { // the work's error or a context's cause wraps the result of another call of Health
+		return errors.New(err.Error())
 	}
-	return notCandidate(conn.Explain(lock.DescribeLoss(state.failure)))
+	return err
 }
 
 func notCandidate(reason error) error {
@@ -84,12 +76,22 @@ func notCandidate(reason error) error {
 
 func (s leaderState) leading() bool { return s.term != nil && s.term.Err() == nil }
 
-// health is the health of a session that has joined the election.
+// health is the health of a candidate whose work doesn't hang.
 func (s leaderState) health() error {
-	if s.term == nil || s.leading() {
+	joined := s.session != nil && s.queued
+	switch {
+	case s.client == nil:
+		return errNotRunning
+	case joined && (s.term == nil || s.leading()):
 		return s.session.Health()
+	case joined:
+		return notCandidate(s.endOfTerm())
+	case s.failure == nil:
+		return s.client.Conn.Explain(errNotCandidate)
+	case lease.TimedOut(s.failure):
+		return notCandidate(s.client.Conn.Diagnose(s.failure))
 	}
-	return notCandidate(s.endOfTerm())
+	return notCandidate(s.client.Conn.Explain(lock.DescribeLoss(s.failure)))
 }
 
 func (s leaderState) endOfTerm() error { return lock.DescribeLoss(context.Cause(s.term)) }
@@ -150,8 +152,5 @@ func (s *Status) workReturned() {
 }
 
 func (s *Status) ended(err error) {
-	if errors.Is(err, ErrStillWorking) { // the work has returned the error of Health, which is no longer true
-		err = errors.New(err.Error())
-	}
 	s.update(func(state *leaderState) { state.session, state.failure = nil, err })
 }

@@ -26,7 +26,7 @@ type Settings interface {
 	Conn() *retry.Client
 	TTL() time.Duration
 	FailoverTimeout() time.Duration
-	Trace() *hooks.Tracer
+	Trace() *hooks.Tracer // its events name the first lease
 }
 
 // Settings panics as [Session.Lease] does.

@@ -140,6 +140,29 @@ func TestLeaderStatus_NotStillWorkingInABackoff(t *testing.T) {
 	}
 }
 
+// A program may stop one job with the error of another job's Health.
+func TestLeaderStatus_NotStillWorkingByTheCauseOfAContext(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, network := remote(b)
+		ctx, stop := context.WithCancelCause(t.Context())
+		defer stop(nil)
+		var status concurrency.LeaderStatus
+		call := etcdtest.Go(func() error {
+			return concurrency.RunLeader(ctx, c, "job", "v", func(ctx context.Context) error {
+				<-ctx.Done()
+				return ctx.Err()
+			}, concurrency.WithStatus(&status))
+		})
+		etcdtest.Eventually(t, status.Leading, "the term")
+
+		network.Stall(2 * time.Second)
+		stop(concurrency.ErrStillWorking)
+		requireAlive(t, &status, time.Second)
+		require.Error(t, call.Wait(t))
+	})
+}
+
 func TestLeaderStatus_NotStillWorkingAfterAPanic(t *testing.T) {
 	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
