@@ -34,5 +34,5 @@ func (s *LeaderStatus) Leader() Leader { return Leader(s.core.Leader()) }
 //
 // From the moment at which the work's context is canceled until the work returns, the error wraps
 // [ErrStillWorking]. A liveness check should fail only for that error, and only if it lasts longer than
-// the work needs to stop. RunLeader recovers from an outage without a restart.
+// the work needs to stop. RunLeader recovers from an outage by itself.
 func (s *LeaderStatus) Health() error { return s.core.Health() }
