@@ -369,6 +369,22 @@ var cases = []struct {
 {"call":{"client":1,"package":"here","op":"Lock","call":1,"return":2,"error":"mutex: Locked by another session"}}`},
 	{"an error of the package's own making", "error here", `
 {"call":{"client":1,"package":"here","op":"read","call":1,"return":2,"ended":2,"error":"etcdserver: mvcc: required revision is a future revision"}}`},
+	{"a transaction that has met five compactions", "", `
+{"fault":{"what":"compact","on":"revision 3: <nil>","from":3,"to":3}}
+{"fault":{"what":"compact","on":"revision 4: <nil>","from":4,"to":4}}
+{"fault":{"what":"compact","on":"revision 5: <nil>","from":5,"to":5}}
+{"fault":{"what":"compact","on":"revision 6: <nil>","from":6,"to":6}}
+{"fault":{"what":"compact","on":"revision 7: <nil>","from":7,"to":7}}
+{"call":{"client":1,"package":"here","op":"read","call":2,"return":8,"error":"etcdserver: mvcc: required revision has been compacted"}}`},
+	{"a transaction that has met only four compactions", "error here", `
+{"fault":{"what":"compact","on":"revision 1: <nil>","from":1,"to":1}}
+{"fault":{"what":"compact","on":"revision 3: <nil>","from":3,"to":3}}
+{"fault":{"what":"compact","on":"revision 4: <nil>","from":4,"to":4}}
+{"fault":{"what":"compact","on":"revision 5: <nil>","from":5,"to":5}}
+{"fault":{"what":"compact","on":"revision 6: <nil>","from":6,"to":6}}
+{"fault":{"what":"compact","on":"revision 6: etcdserver: mvcc: required revision has been compacted","from":6,"to":6}}
+{"fault":{"what":"compact","on":"revision 9: <nil>","from":9,"to":9}}
+{"call":{"client":1,"package":"here","op":"read","call":2,"return":8,"error":"etcdserver: mvcc: required revision has been compacted"}}`},
 	{"upstream's errors", "", `
 {"call":{"client":1,"package":"upstream","op":"Lock","call":1,"return":2,"error":"etcdserver: mvcc: required revision has been compacted"}}`},
 
