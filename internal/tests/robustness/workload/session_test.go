@@ -79,11 +79,12 @@ func (h expiringHost) LeaseTTL(clientv3.LeaseID) (time.Duration, bool) {
 
 func TestMarginOfALostSession(t *testing.T) {
 	const ttl, margin = 8 * time.Second, 2 * time.Second
+	s := &session{ttl: ttl, life: ttl - margin, left: make(chan struct{})}
 	tooLate := func(p Plan, left time.Duration) bool {
 		r := oneNode(p)
 		r.Host, r.rec = expiringHost{left: left}, history.NewRecorderSince(time.Now())
 		w := &worker{Node: r.Nodes[0]}
-		w.checkMargin(&session{ttl: ttl, life: ttl - margin})
+		w.checkMargin(s)
 		return len(r.violations) > 0
 	}
 
@@ -91,4 +92,10 @@ func TestMarginOfALostSession(t *testing.T) {
 	assert.True(t, tooLate(Plan{}, margin-time.Microsecond))
 	assert.False(t, tooLate(Plan{Pauses: true}, margin-time.Microsecond), "a pause came between the deadline and the check")
 	assert.True(t, tooLate(Plan{Pauses: true}, margin/4))
+
+	const gone = -time.Second
+	assert.True(t, tooLate(Plan{}, gone))
+	s.leave()
+	assert.False(t, tooLate(Plan{}, gone), "the owner has revoked the lease")
+	assert.True(t, tooLate(Plan{}, margin/4))
 }
