@@ -66,7 +66,7 @@ func TestInstall(t *testing.T) {
 			m.follow(t, dir, "Checking your versions")
 		})
 	}
-	for _, version := range []string{"v3.5.36", "v3.6.17"} {
+	for _, version := range []string{"v3.5.37", "v3.6.18"} {
 		t.Run("Keeping an embedded server "+version, func(t *testing.T) {
 			dir := t.TempDir()
 			require.NoError(t, os.WriteFile(filepath.Join(dir, "embed.go"), []byte(importsServer), 0o600))
@@ -88,16 +88,16 @@ func TestInstall(t *testing.T) {
 	for _, section := range []string{"Keeping client 3.5 or 3.6", "Keeping an embedded server"} {
 		t.Run(section+" leaves the user's replacements", func(t *testing.T) {
 			dir := t.TempDir()
-			m.run(t, dir, "go mod init try && go get go.etcd.io/etcd/server/v3@v3.6.17")
+			m.run(t, dir, "go mod init try && go get go.etcd.io/etcd/server/v3@v3.6.18")
 			replaced := []string{"go.etcd.io/etcd/client/v3", "go.etcd.io/etcd/client/pkg/v3"}
 			for _, path := range replaced {
-				m.run(t, dir, "go mod edit -replace "+path+"="+path+"@v3.5.36")
+				m.run(t, dir, "go mod edit -replace "+path+"="+path+"@v3.5.37")
 			}
 
 			m.run(t, dir, m.commands(t, section)[0].script)
-			m.run(t, dir, "grep '=> go.etcd.io/etcd/api/v3 v3.6.17' go.mod")
+			m.run(t, dir, "grep '=> go.etcd.io/etcd/api/v3 v3.6.18' go.mod")
 			for _, path := range replaced {
-				m.run(t, dir, "grep '=> "+path+" v3.5.36' go.mod")
+				m.run(t, dir, "grep '=> "+path+" v3.5.37' go.mod")
 			}
 		})
 	}
