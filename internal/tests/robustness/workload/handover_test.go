@@ -114,6 +114,16 @@ func TestOpeningsOfBursts(t *testing.T) {
 	assert.EqualValues(t, 1, openings(library.Upstream, 2, single, burst), "such a node starts no bursts")
 }
 
+func TestOpeningsOfReaders(t *testing.T) {
+	openings := func(wrapped bool, kind string) time.Duration {
+		demand := Demand{Kinds: []string{kind}, Interval: 10 * time.Millisecond, Wait: 800 * time.Millisecond}
+		return oneNode(Plan{WrappedWatcher: wrapped, Workers: 2, Demands: []Demand{demand}}).Nodes[0].openings()
+	}
+	assert.EqualValues(t, 9, openings(true, "r"), "80 readers wait, on eight streams")
+	assert.EqualValues(t, 1, openings(true, ""), "writers join one after the other")
+	assert.EqualValues(t, 1, openings(false, "r"), "equal watches are merged")
+}
+
 func TestTurnOf(t *testing.T) {
 	life := func(token int64, kind string, gone time.Duration) history.Record {
 		return history.Record{Life: &history.Life{Name: "a", Token: token, Kind: kind, Deleted: 100, Gone: gone}}
