@@ -140,9 +140,13 @@ func (w *worker) pinEarly(ctx context.Context, u *unseen) {
 	}
 
 	c := call{op: "Do", name: fmt.Sprint(free, "unseen-", w.who.Client), lease: undisclosedLease(u.Session), limit: w.patience()}
-	_ = w.call(ctx, c, func(ctx context.Context) error {
+	err := w.call(ctx, c, func(ctx context.Context) error {
 		return concurrency.NewMutex(u.Session, c.name).Do(ctx, func(context.Context) error { return nil })
 	})
+	if errors.Is(err, concurrency.ErrSessionExpired) { // the program would now look whether the session has ended
+		u.Done()
+		u.pin(c.lease)
+	}
 }
 
 // pin notes that the session has to keep a lease, and reports whether it was free to change it so far.
