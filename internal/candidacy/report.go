@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"example.com/etcd/concurrency/internal/observe"
+	"example.com/etcd/concurrency/internal/perclient"
 	"example.com/etcd/concurrency/internal/retry"
 )
 
@@ -36,7 +37,7 @@ func followLeaders(ctx context.Context, observer observe.Config, f func(observe.
 			}
 		}
 
-		retry.Sleep(ctx, retry.Jitter(pause))
+		perclient.Of(observer.Client).Conn.Pause(ctx, retry.Jitter(pause))
 		pause = min(2*pause, observer.FailoverTimeout)
 	}
 }

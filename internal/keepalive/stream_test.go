@@ -265,7 +265,7 @@ func TestRenewalsAreSentTogether(t *testing.T) {
 // A stream breaks while the renewals of two leases are not answered.
 func TestWhatABrokenStreamOwedIsSentAgain(t *testing.T) {
 	ks := []*Renewal{kept(1), kept(2), kept(3), kept(4)}
-	r := &Renewals{timer: time.AfterFunc(time.Hour, func() {}), wake: time.Now().Add(time.Hour)}
+	r := &Renewals{client: new(retry.Client), timer: time.AfterFunc(time.Hour, func() {}), wake: time.Now().Add(time.Hour)}
 	defer r.timer.Stop()
 	s := streamOf(ks[0], 0)
 	send(ks[1], at(0), s)

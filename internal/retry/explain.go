@@ -59,8 +59,9 @@ func (e *explained) Error() string { return fmt.Sprintf("%v (last failure: %s)",
 
 func (e *explained) Unwrap() error { return e.err }
 
-// Record notes the result of a request or a renewal for [Client.LastFailure].
+// Record notes the result of a request or a renewal for [Client.LastFailure] and [Client.NoteResult].
 func (c *Client) Record(err error) {
+	c.NoteResult(err)
 	switch {
 	case err == nil || !Transient(err):
 		if c.lastFailure.Load() != nil { // most calls only read

@@ -20,7 +20,7 @@ type refusal struct {
 // UnlessRefused calls send, which sends a request or opens a stream.
 //
 // When the servers have refused the client's password, UnlessRefused returns the same error for [MaxPause].
-// Then one caller tries again, and the others wait for the outcome.
+// Then one caller tries again, and the others wait for the outcome. The [gate] can't do that, because the error ends each call.
 func (c *Client) UnlessRefused(ctx context.Context, send func() error) error {
 	if r := c.refusal.Load(); r != nil && r.password == c.etcd.Password {
 		if err := c.awaitLogin(ctx, r); err != nil {
