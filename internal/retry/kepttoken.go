@@ -13,7 +13,7 @@ import (
 //
 // These are the limits:
 //
-//   - A stream that is opened because of a fault, such as a broken stream or a silent member, replaces the token.
+//   - A stream that replaces a broken gRPC stream replaces the token too, and so does each stream of renewals.
 //   - So does each renewal through a wrapped Lease. Those overlap all the time, and would keep putting back a token that is dead.
 //   - The token of a new stream of watches expires if that gets no watch for five minutes. Its next watch costs a login.
 //   - A login that etcd's client sends for the program is invisible here. If it ends while one of our streams is being
