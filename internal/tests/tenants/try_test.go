@@ -18,14 +18,12 @@ import (
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
-// In these tests, a call of a Locks whose MaxWait has passed meets another call that holds or awaits its name.
+// In these tests, a call of a Locks with MaxWait(0) meets another call that holds or awaits its name.
 
 var tries = concurrency.MaxWait(0)
 
 func TestTry_IsNotRefusedForAnotherTenant(t *testing.T) {
-	for kind, opts := range map[string][]concurrency.LockOption{
-		"MaxWait(0)": {tries}, "MaxWait(1s)": {concurrency.MaxWait(time.Second)}, "permit": {tries, concurrency.Permits(1)},
-	} {
+	for kind, opts := range map[string][]concurrency.LockOption{"lock": {tries}, "permit": {tries, concurrency.Permits(1)}} {
 		for _, s := range setups {
 			t.Run(kind+"/"+s.name, func(t *testing.T) {
 				virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {

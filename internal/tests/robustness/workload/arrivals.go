@@ -38,8 +38,6 @@ func (a *arrival) precedes(b *arrival) bool {
 	return !together && a.at+instant < b.at
 }
 
-func (a *arrival) overdue(now time.Duration) bool { return a.maxWait >= 0 && now >= a.at+a.maxWait }
-
 // arrive adds a call. [arrivals.leave] must follow.
 func (q *arrivals) arrive(name, kind string, now, maxWait time.Duration) *arrival {
 	q.mu.Lock()
@@ -64,7 +62,7 @@ func (q *arrivals) leave(a *arrival) {
 }
 
 // serve records that a call has got the lock, and returns what has happened to it so far.
-func (q *arrivals) serve(a *arrival, now time.Duration) arrival {
+func (q *arrivals) serve(a *arrival) arrival {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.unserved[a.name]--
@@ -73,7 +71,7 @@ func (q *arrivals) serve(a *arrival, now time.Duration) arrival {
 		case !earlier.precedes(a):
 		case (earlier.kind != a.kind || q.unshared.Load()) && q.unserved[a.name] >= overloadFailures:
 			earlier.excused = true
-		case q.unshared.Load() && (earlier.overdue(now) || a.overdue(now)): // it has left the local queue, to ask etcd
+		case q.unshared.Load() && (earlier.maxWait == 0 || a.maxWait == 0): // a try leaves the local queue, to ask etcd
 			earlier.excused = true
 		default:
 			earlier.overtaken = true

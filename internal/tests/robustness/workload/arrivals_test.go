@@ -14,8 +14,8 @@ func TestArrivals(t *testing.T) {
 			q.leave(q.arrive("a", "", 0, -1))
 		}
 		earlier := q.arrive("a", first, 0, -1)
-		q.serve(q.arrive("a", second, gap, -1), gap)
-		return q.serve(earlier, gap).overtaken
+		q.serve(q.arrive("a", second, gap, -1))
+		return q.serve(earlier).overtaken
 	}
 
 	assert.True(t, overtaken("", "", time.Second, 0))
@@ -32,12 +32,12 @@ func TestArrivals_WithMaxWait(t *testing.T) {
 		var q arrivals
 		q.unshared.Store(unshared)
 		earlier := q.arrive("a", "", 0, first)
-		q.serve(q.arrive("a", "", s, second), 2*s)
-		return q.serve(earlier, 3*s).overtaken
+		q.serve(q.arrive("a", "", s, second))
+		return q.serve(earlier).overtaken
 	}
 
 	assert.False(t, overtaken(true, -1, 0))
-	assert.False(t, overtaken(true, s, -1))
-	assert.True(t, overtaken(true, 5*s, 5*s), "both still waited in the local queue")
+	assert.False(t, overtaken(true, 0, -1))
+	assert.True(t, overtaken(true, s, s), "both stay in the local queue")
 	assert.True(t, overtaken(false, -1, 0))
 }
