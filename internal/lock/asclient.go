@@ -42,8 +42,11 @@ func (p participant) deleteAsClient(ctx context.Context, t Ticket, n int) (d del
 	return d
 }
 
-// maxFutileAttempts ends the cleanup of a caller that has been refused for about a quarter of an hour. Its key may well be gone,
-// which no response could ever confirm. If it is not, it stays until the next call for its name.
+// maxFutileAttempts ends the cleanup of a caller that has been refused for over ten minutes. Its key may well be gone, which no
+// response could ever confirm. If it is not, it stays until the next call for its name.
+//
+// An attempt counts only if another request has succeeded since the last that did. While a gateway refuses everything, it has an
+// outage that may end, and the client gets no further keys whose cleanups could pile up.
 const maxFutileAttempts = 300
 
 // isFutile reports whether a deletion as the client gives no reason to hope for more from the next: it has missed the ticket, or

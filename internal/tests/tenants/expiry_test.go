@@ -32,6 +32,9 @@ type gate struct {
 	requests atomic.Int64
 }
 
+// freshToken is that of another user, whom a gate neither refuses nor counts.
+const freshToken = "fresh"
+
 var (
 	errExpired   = status.Error(codes.Unauthenticated, "the token has expired")
 	errThrottled = status.Error(codes.Unavailable, "over quota")
@@ -48,6 +51,10 @@ func newGate(b *virtual.Bubble, token label, refusal error) *gate {
 func (g *gate) invoke(
 	ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 ) error {
+	if g.token.read(ctx) == freshToken {
+		return invoke(ctx, method, req, resp, cc, opts...)
+	}
+
 	g.requests.Add(1)
 	if hasToken := g.token.read(ctx) != ""; g.shut.Load() && (hasToken || g.strict.Load()) {
 		return g.refusal
@@ -163,13 +170,33 @@ func TestExpiry_CleanupEndsIfNothingCanConfirmIt(t *testing.T) {
 				g.strict.Store(strict)
 				require.ErrorIs(t, m.Unlock(g.user()), errExpired)
 
-				time.Sleep(30 * time.Minute)
+				other := concurrency.NewMutex(g.session, "other")
+				for range 400 {
+					time.Sleep(4 * time.Second)
+					require.NoError(t, other.TryLock(g.token.attach(t.Context(), freshToken)))
+				}
 				g.requests.Store(0)
 				time.Sleep(10 * time.Minute)
 				require.Zero(t, g.requests.Load())
 			})
 		})
 	}
+}
+
+func TestExpiry_CleanupOutlastsAGatewayThatRefusesEverything(t *testing.T) {
+	eachGate(t, errExpired, func(t *testing.T, g *gate, l lock) {
+		_ = l.do(g.user(), func(context.Context) error { // some kinds report that the release was refused
+			g.shut.Store(true)
+			g.strict.Store(true)
+			return nil
+		})
+		time.Sleep(20 * time.Minute)
+		require.NotEmpty(t, etcdtest.Keys(t, g.outside, "locks/"))
+
+		g.shut.Store(false)
+		time.Sleep(4 * time.Second)
+		require.Empty(t, etcdtest.Keys(t, g.outside, "locks/"))
+	})
 }
 
 func TestExpiry_CleanupOutlastsARefusalByEtcd(t *testing.T) {
