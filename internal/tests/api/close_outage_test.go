@@ -210,20 +210,41 @@ func TestCloseInAnOutage_DeletesNothingAfterTheContextOfTheRelease(t *testing.T)
 	}
 }
 
-func TestCloseInAnOutage_DeletesTheKeyOfACanceledWaiter(t *testing.T) {
-	eachInterruptedJob(t, func(t *testing.T, j interruptedJob) {
-		j.put(t, "other/holder", clientv3.NoLease)
-		ctx, cancel := context.WithCancel(t.Context())
-		waiter := startBlocked(t, ctx, concurrency.NewMutex(j.session, "other").Lock)
-		back := j.beginOutage(t)
-		cancel()
-		require.Equal(t, context.Canceled, waiter.Wait(t))
-		require.Error(t, j.close())
-		back()
+// As with upstream, a successor can continue with the key of a waiter that the program has not canceled.
+func TestCloseInAnOutage_DeletesOnlyTheKeyOfACanceledWaiter(t *testing.T) {
+	t.Parallel()
+	for name, tc := range map[string]struct {
+		wait     time.Duration // from the start of the outage
+		canceled bool
+	}{
+		"canceled at once":                     {0, true},
+		"canceled after the session's end":     {interruptedTTL, true},
+		"not canceled":                         {0, false},
+		"not canceled after the session's end": {interruptedTTL, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			eachInterruptedJob(t, func(t *testing.T, j interruptedJob) {
+				j.put(t, "other/holder", clientv3.NoLease)
+				ctx, cancel := context.WithCancel(t.Context())
+				waiter := startBlocked(t, ctx, concurrency.NewMutex(j.session, "other").Lock)
+				back := j.beginOutage(t)
+				time.Sleep(tc.wait)
+				keys := 2
+				if tc.canceled {
+					cancel()
+					require.Equal(t, context.Canceled, waiter.Wait(t))
+					keys = 1
+				}
+				require.Error(t, j.close())
+				require.Error(t, waiter.Wait(t))
+				cancel() // as a deferred call would
+				back()
 
-		time.Sleep(3 * time.Second)
-		require.Len(t, etcdtest.Keys(t, j.outside, "other/"), 1)
-	})
+				time.Sleep(3 * time.Second)
+				require.Len(t, etcdtest.Keys(t, j.outside, "other/"), keys)
+			})
+		})
+	}
 }
 
 func TestCloseInAnOutage_FinishesAReleaseThatWasRepeated(t *testing.T) {
