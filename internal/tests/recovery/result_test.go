@@ -14,6 +14,8 @@ type sample struct {
 	took      atomic.Int64 // all calls together, in nanoseconds
 }
 
+func (s *sample) failed() int64 { return s.calls - s.succeeded.Load() }
+
 func (s *sample) latency() time.Duration { return time.Duration(s.took.Load() / s.calls) }
 
 // isLike reports whether the sample is about as good as one from before the disturbance.
@@ -26,7 +28,7 @@ func (s *sample) isLike(before *sample) bool {
 }
 
 func (s *sample) String() string {
-	return fmt.Sprintf("(%d requests, %d ms, %d failed)", s.requests, s.latency().Milliseconds(), s.calls-s.succeeded.Load())
+	return fmt.Sprintf("(%d requests, %d ms, %d failed)", s.requests, s.latency().Milliseconds(), s.failed())
 }
 
 // A result is what happened in one row.

@@ -2,6 +2,7 @@ package recovery_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -25,12 +26,18 @@ type workload struct {
 	upstream func(*process) call // the same work with upstream; may be nil
 }
 
-// dialOptions returns an option that is not passive if the name begins with Seen. The calls then share nothing.
+// dialOptions returns an interceptor that is not passive if the name begins with Seen. The calls then share nothing.
 func (w workload) dialOptions() []grpc.DialOption {
 	if strings.HasPrefix(w.name, "Seen") {
-		return []grpc.DialOption{grpc.WithUserAgent("shop")}
+		return []grpc.DialOption{grpc.WithChainUnaryInterceptor(passOn)}
 	}
 	return nil
+}
+
+func passOn(
+	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+) error {
+	return invoke(ctx, method, req, reply, cc, opts...)
 }
 
 // Upstream sends two requests for a free lock, five for a busy one, and two for a session.
@@ -53,6 +60,7 @@ var workloads = []workload{
 	{"Unshared", freeLimit, unshared, unshared},
 	{"SeenLocks", freeLimit, freeLocks, freeMutexes},
 	{"SeenBusyLocks", busyLimit, busyLocks(nil), busyMutex},
+	{"SeenRush", capacity, rush, nil},                    // as many calls as if each cost one request
 	{"SeenStandbys", capacity / 2, beside(standby), nil}, // each wait has audits of its own
 	{"Traced", freeLimit, traced, freeMutexes},
 	{"ExtraSessions", freeLimit, extraSessions, freeMutexes},
@@ -144,6 +152,23 @@ func busyLocks(options ...[]concurrency.LockOption) func(*process) call {
 		return func(ctx context.Context, n int) error {
 			return locks.Do(ctx, "stock", noWork, options[n%len(options)]...)
 		}
+	}
+}
+
+// rush asks for one lock far more often than it is released, with a MaxWait below the shorter deadline. For such a call,
+// ErrLocked is a proper answer. The server is overloaded if each call that gives up costs it a write.
+func rush(p *process) call {
+	locks := p.newLocks()
+	work := func(context.Context, *concurrency.Held) error {
+		time.Sleep(500 * time.Millisecond)
+		return nil
+	}
+	return func(ctx context.Context, _ int) error {
+		err := locks.Do(ctx, "stock", work, concurrency.MaxWait(700*time.Millisecond))
+		if errors.Is(err, concurrency.ErrLocked) {
+			return nil
+		}
+		return err
 	}
 }
 
