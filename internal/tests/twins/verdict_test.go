@@ -39,8 +39,7 @@ type cell struct {
 	upstream, here figures
 }
 
-// check fails if this package has done worse than upstream. The limits are wide, because the two runs meet a fault at
-// different points of their calls. They are meant to catch a cost that grows with the calls or with time.
+// check fails if a figure of this package is beyond its limit, which the package comment explains.
 func (c cell) check(t *testing.T) {
 	up, here := c.upstream, c.here
 	t.Logf("\nupstream: %v\nhere:     %v", up, here)
@@ -53,7 +52,11 @@ func (c cell) check(t *testing.T) {
 	searches := here.failed + 10*here.abandoned
 	processes := c.program.processes
 
-	if least := up.ok*3/4 - 3; here.ok < least {
+	least := up.ok
+	if c.condition.harmful() {
+		least = up.ok*3/4 - 3
+	}
+	if here.ok < least {
 		t.Errorf("%d calls have succeeded, want at least %d", here.ok, least)
 	}
 	for _, limit := range []struct {
