@@ -11,13 +11,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/credentials"
 	"google.golang.org/grpc/metadata"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/concurrencytest"
+	"example.com/etcd/concurrency/internal/etcdtest"
 )
 
-// A kind is a way to set up a client. The calls of all but the first may not share requests.
+// A kind is a way to set up a client. Its calls may share requests unless [kind.seesCallers].
 type kind struct {
 	name string
 
@@ -27,27 +29,48 @@ type kind struct {
 	password    bool
 }
 
+var (
+	plain       = kind{name: "plain"}
+	interceptor = kind{name: "interceptor", intercepted: true}
+)
+
+// kinds are those of TestTwins.
 var kinds = []kind{
-	{name: "plain"},
-	{name: "interceptor", intercepted: true},
+	plain,
+	interceptor,
 	{name: "wrapper", wrapped: true},
 	{name: "metadata", metadata: true},
-	{name: "password", intercepted: true, password: true},
+	{name: "interceptor-password", intercepted: true, password: true},
 }
+
+// loadKinds are those of TestLoad.
+var loadKinds = []kind{plain, interceptor, {name: "password", password: true}}
 
 const password = "secret"
 
-// connect returns a client of this kind, whose traffic is counted by m.
-func (k kind) connect(t *testing.T, etcd *concurrencytest.Server, roundTrip time.Duration, m *meter) *clientv3.Client {
-	options := (&gateway{kind: k, meter: m}).dialOptions()
-	if !k.intercepted {
+// connect returns a client of the gateway's kind, whose traffic passes the gateway. The caller has to close it.
+func (g *gateway) connect(t *testing.T, etcd *concurrencytest.Server, roundTrip time.Duration) *clientv3.Client {
+	options := g.dialOptions()
+	if !g.kind.intercepted {
 		options = concurrency.Passive(options...)
 	}
-	client, network := etcd.Client(options...)
-	if k.password {
-		client = logIn(t, client)
+	template, network := etcd.Client(options...)
+
+	// concurrencytest takes neither a password nor a logger, and etcd's client takes them only when it is made. So make a
+	// second client on the same network.
+	config := privateField[clientv3.Config](template, "cfg")
+	config.Logger = g.meter.logger()
+	if g.kind.password {
+		config.Username, config.Password = "root", password
 	}
-	if k.wrapped {
+	client, err := clientv3.New(config)
+	require.NoError(t, err)
+
+	if g.kind.password {
+		bundle := privateField[credentials.PerRPCCredentialsBundle](client, "authTokenBundle")
+		g.credentials.Store(new(bundle.PerRPCCredentials()))
+	}
+	if g.kind.wrapped {
 		client.KV = struct{ clientv3.KV }{client.KV}
 		client.Watcher = struct{ clientv3.Watcher }{client.Watcher}
 	}
@@ -55,16 +78,15 @@ func (k kind) connect(t *testing.T, etcd *concurrencytest.Server, roundTrip time
 	return client
 }
 
-// logIn returns a second client on the network of the given one, with root's password. It has to read a private field,
-// because concurrencytest takes no credentials, and etcd's client takes them only when it is made.
-func logIn(t *testing.T, anonymous *clientv3.Client) *clientv3.Client {
-	field := reflect.ValueOf(anonymous).Elem().FieldByName("cfg")
-	config := *(*clientv3.Config)(field.Addr().UnsafePointer())
-	config.Username, config.Password = "root", password
+func privateField[T any](client *clientv3.Client, name string) T {
+	field := reflect.ValueOf(client).Elem().FieldByName(name)
+	return *(*T)(field.Addr().UnsafePointer())
+}
 
-	client, err := clientv3.New(config)
-	require.NoError(t, err)
-	return client
+// enableAuth makes etcd ask for root's password.
+func enableAuth(t *testing.T, etcd *concurrencytest.Server) {
+	anonymous, _ := etcd.Client()
+	require.NoError(t, etcdtest.EnableAuth(t.Context(), anonymous, password, nil))
 }
 
 // A permit is the time until which a caller may send requests. It is in the metadata or among the values of its context.

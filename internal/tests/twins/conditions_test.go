@@ -15,7 +15,10 @@ type condition struct {
 	refuses   bool // of five callers, one has no permission, and one loses it during the call and then gives up
 }
 
-const nearby = 2 * time.Millisecond
+const (
+	nearby = 2 * time.Millisecond
+	never  = 24 * time.Hour // longer than any run
+)
 
 var conditions = []condition{
 	{name: "healthy", roundTrip: nearby},
@@ -29,7 +32,6 @@ func (c condition) harmful() bool { return c.impatient || c.refuses || c.downtim
 
 // caller returns for how long the caller whose turn it is has permission, and after how long it gives up.
 func (c condition) caller(turn int) (permission, patience time.Duration) {
-	const never = 24 * time.Hour
 	switch {
 	case c.impatient && turn%3 == 0:
 		return never, c.roundTrip * 3 / 4

@@ -9,29 +9,20 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 )
 
-// A meter counts what the clients of one program send, including what is refused.
-type meter struct {
-	requests, streams, logins atomic.Int64
-
-	paused atomic.Bool // while etcd is down, because what is sent then is no load on it
-}
-
-func (m *meter) count(counter *atomic.Int64) {
-	if !m.paused.Load() {
-		counter.Add(1)
-	}
-}
-
-// A gateway is the interceptors of one client. It counts requests, and refuses those whose permit has expired.
-// It also adds the token of the latest login, because concurrencytest never calls per-RPC credentials.
+// A gateway is the interceptors of one client. It counts requests, refuses those whose permit has expired, and plays an
+// incident. It also adds the client's auth token, because concurrencytest never calls per-RPC credentials.
 type gateway struct {
-	kind  kind
-	meter *meter
-	token atomic.Value // a string
+	kind     kind
+	meter    *meter
+	incident incident // the zero value never begins
+
+	// The latest login can't stand in for these, because the client keeps its token when a stream logs in for itself.
+	credentials atomic.Pointer[credentials.PerRPCCredentials] // nil without a password
 }
 
 func (g *gateway) dialOptions() []grpc.DialOption {
@@ -41,8 +32,7 @@ func (g *gateway) dialOptions() []grpc.DialOption {
 func (g *gateway) unary(
 	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 ) error {
-	login, isLogin := reply.(*pb.AuthenticateResponse)
-	if isLogin {
+	if method == pb.Auth_Authenticate_FullMethodName {
 		g.meter.count(&g.meter.logins)
 	} else {
 		g.meter.count(&g.meter.requests)
@@ -52,11 +42,17 @@ func (g *gateway) unary(
 	if err != nil {
 		return err
 	}
-	err = invoke(ctx, method, req, reply, cc, opts...)
-	if isLogin && err == nil {
-		g.token.Store(login.Token)
+	if g.incident.ongoing() {
+		if g.hits(ctx, method) {
+			time.Sleep(nearby) // in virtual time
+			return g.incident.refusal
+		}
+		read, _ := req.(*pb.RangeRequest)
+		if err := g.incident.holdUp(ctx, read); err != nil {
+			return err
+		}
 	}
-	return err
+	return invoke(ctx, method, req, reply, cc, opts...)
 }
 
 func (g *gateway) stream(
@@ -67,11 +63,22 @@ func (g *gateway) stream(
 	if err != nil {
 		return nil, err
 	}
+	hit := g.hits(ctx, method)
+	if hit && g.incident.ongoing() {
+		return meteredStream{refusedStream{ctx, g.incident.refusal}, g.meter}, nil
+	}
+
+	ctx, end := context.WithCancelCause(ctx)
 	stream, err := open(ctx, desc, cc, method, opts...)
 	if err != nil {
+		end(nil)
 		return nil, err
 	}
-	return meteredStream{stream, g.meter}, nil
+	g.meter.countOpen(ctx)
+	if hit {
+		g.incident.breakAtStart(method, end)
+	}
+	return meteredStream{breakableStream{stream, ctx, end}, g.meter}, nil
 }
 
 // admit returns the context with which a request goes on, or refuses it.
@@ -79,21 +86,28 @@ func (g *gateway) admit(ctx context.Context, method string) (context.Context, er
 	if until, ok := g.kind.visiblePermit(ctx, method); ok && !time.Now().Before(until) {
 		return nil, status.Error(codes.PermissionDenied, "the caller's permit has expired")
 	}
-	if token, ok := g.token.Load().(string); ok {
-		ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, token)
+	c := g.credentials.Load()
+	if c == nil {
+		return ctx, nil
 	}
-	return ctx, nil
+
+	headers, err := (*c).GetRequestMetadata(ctx)
+	for key, value := range headers {
+		ctx = metadata.AppendToOutgoingContext(ctx, key, value)
+	}
+	return ctx, err
 }
 
-// A meteredStream counts each new watch as a request. Renewals don't count.
-type meteredStream struct {
-	grpc.ClientStream
-	meter *meter
-}
-
-func (s meteredStream) SendMsg(m any) error {
-	if request, ok := m.(*pb.WatchRequest); ok && request.GetCreateRequest() != nil {
-		s.meter.count(&s.meter.requests)
+// hits reports whether a request or stream is one of those that the incident refuses while it lasts.
+func (g *gateway) hits(ctx context.Context, method string) bool {
+	switch f := g.incident.fault; {
+	case f.leaderless:
+		md, _ := metadata.FromOutgoingContext(ctx)
+		return len(md[rpctypes.MetadataRequireLeaderKey]) > 0
+	case f.perCaller && g.kind.seesCallers():
+		_, hasPermit := g.kind.visiblePermit(ctx, method)
+		return hasPermit
+	default:
+		return f.refusal != nil
 	}
-	return s.ClientStream.SendMsg(m)
 }

@@ -11,7 +11,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"example.com/etcd/concurrency/concurrencytest"
-	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 	"example.com/etcd/concurrency/internal/tests/library"
 )
@@ -48,8 +47,7 @@ func play(t *testing.T, lib library.Library, c condition, k kind) (results []fig
 		defer r.tasks.Wait()
 		defer exit()
 		if k.password {
-			admin, _ := etcd.Client()
-			require.NoError(t, etcdtest.EnableAuth(life, admin, password, nil))
+			enableAuth(t, etcd)
 		}
 
 		end := time.Now().Add(busy + c.downtime)
@@ -76,7 +74,8 @@ func play(t *testing.T, lib library.Library, c condition, k kind) (results []fig
 
 // connect returns a client that is closed when the processes exit.
 func (r *run) connect(m *meter) *clientv3.Client {
-	client := r.kind.connect(r.t, r.etcd, r.condition.roundTrip, m)
+	g := &gateway{kind: r.kind, meter: m}
+	client := g.connect(r.t, r.etcd, r.condition.roundTrip)
 	r.tasks.Go(func() {
 		<-r.life.Done()
 		client.Close()
