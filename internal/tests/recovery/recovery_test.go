@@ -28,7 +28,7 @@ var selection = []string{
 	"FreeMutexes/Slow/1s", "FreeMutexes/Burst/30s", "FreeLocks/Outage/1s", "Unshared/Slow/30s",
 	"BusyMutex/Slow/1s", "BusyLocks/Burst/1s", "Readers/Burst/1s", "Permits/Restart/30s", "LocalMutex/Slow/1s",
 	"Sessions/Outage/30s", "BoundSessions/Burst/1s", "Traced/Burst/30s", "ExtraSessions/Burst/30s",
-	"SeenLocks/Burst/1s", "SeenBusyLocks/Burst/1s", "SeenRush/Burst/1s", "SeenStandbys/Restart/1s",
+	"SeenLocks/Burst/1s", "SeenBusyLocks/Burst/1s", "SeenRush/Slow/1s", "SeenStandbys/Restart/1s",
 	"Standbys/Restart/1s", "Candidates/Outage/1s", "Retry/Restart/1s", "Barriers/Restart/1s",
 }
 

@@ -60,7 +60,7 @@ var workloads = []workload{
 	{"Unshared", freeLimit, unshared, unshared},
 	{"SeenLocks", freeLimit, freeLocks, freeMutexes},
 	{"SeenBusyLocks", busyLimit, busyLocks(nil), busyMutex},
-	{"SeenRush", capacity, rush, nil},                    // as many calls as if each cost one request
+	{"SeenRush", 2 * capacity, rush, nil},                // more calls than the server can take requests
 	{"SeenStandbys", capacity / 2, beside(standby), nil}, // each wait has audits of its own
 	{"Traced", freeLimit, traced, freeMutexes},
 	{"ExtraSessions", freeLimit, extraSessions, freeMutexes},
