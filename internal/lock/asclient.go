@@ -45,14 +45,14 @@ func (p participant) deleteAsClient(ctx context.Context, t Ticket, n int) (d del
 // maxFutileAttempts ends the cleanup of a caller that has been refused for over ten minutes. Its key may well be gone, which no
 // response could ever confirm. If it is not, it stays until the next call for its name.
 //
-// An attempt counts only if another request has succeeded since the last that did. While a gateway refuses everything, it has an
-// outage that may end, and the client gets no further keys whose cleanups could pile up.
+// An attempt is futile if the deletion as the client has missed the ticket, or was [refusedOnTheWay]. But such a refusal counts only
+// if the session has joined a queue since the last one. While a gateway lets no join through, it has an outage that may end, and
+// no further cleanups can pile up.
 const maxFutileAttempts = 300
 
-// isFutile reports whether a deletion as the client gives no reason to hope for more from the next: it has missed the ticket, or
-// the program or a gateway has refused it. An outage may end, though, and so may a refusal by etcd.
-func isFutile(d deletion) bool {
-	return d.outcome == keyWasGone || d.err != nil && !retry.Transient(d.err) && !retry.Answered(d.err)
+// refusedOnTheWay reports whether err is a permanent error of the program or a gateway, and not of etcd.
+func refusedOnTheWay(err error) bool {
+	return err != nil && !retry.Transient(err) && !retry.Answered(err)
 }
 
 // errUnread is why a lock counts as lost if the read of its caller is held up. Unlike a timeout, it can't be taken for the work's own.
