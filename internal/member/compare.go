@@ -83,7 +83,7 @@ func (p prober) await(ctx context.Context, conn balancer.SubConn, n int) {
 			answers++
 			continue
 		}
-		retry.Sleep(ctx, retry.Backoff(failures)) // no gate, because a client has one such loop for each member at most
+		retry.Sleep(ctx, retry.Backoff(failures))
 		answers, failures = 0, failures+1
 	}
 }

@@ -3,7 +3,8 @@
 // A [stay] times the requests to the member in use. When one is overdue or fails, the [selector] compares
 // the members with probes, and moves if another is much quicker. The interceptors then break off what is
 // safe to send again. So no request of the program serves as a probe, and a cluster that is slow as a
-// whole gets no request twice.
+// whole gets no request twice. Probes and pings don't wait at the gate of package retry: their number doesn't depend on the
+// calls, and they are how a client finds a member that works.
 //
 // stay.go, selector.go, compare.go, patience.go, inflight.go and watches.go decide, and need no connection. balancer.go
 // and probe.go connect them to gRPC. request.go, login.go and stream.go have the interceptors, and call.go links

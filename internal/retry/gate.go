@@ -37,20 +37,23 @@ func (g *gate) init() {
 
 // Pause waits for d before a failed request is sent again, and then at the client's [gate]. It returns early if ctx ends or
 // the client is closed. A loop that many calls can be in must not pause in any other way, unless it says why.
-func (c *Client) Pause(ctx context.Context, d time.Duration) {
+//
+// It reports whether a success has opened the gate meanwhile, which is always false for a pause that doesn't pass the gate.
+func (c *Client) Pause(ctx context.Context, d time.Duration) (opened bool) {
 	ctx, stop := contexts.Join(ctx, c.Ctx())
 	defer stop()
 	if d <= maxOwnPause {
 		Sleep(ctx, d)
-		return
+		return false
 	}
 
-	opened := c.gate.nextOpening()
+	opening := c.gate.nextOpening()
 	Sleep(ctx, d)
 
-	ctx, stop = contexts.Join(ctx, opened)
+	ctx, stop = contexts.Join(ctx, opening)
 	defer stop()
 	c.gate.pass(ctx, min(d, MaxPause))
+	return opening.Err() != nil
 }
 
 // pauseAtMost is [Client.Pause] for a loop that has to go on after the limit.
@@ -62,7 +65,8 @@ func (c *Client) pauseAtMost(ctx context.Context, d, limit time.Duration) {
 	c.Pause(ctx, d)
 }
 
-// NoteResult opens the [gate] if err shows that etcd has served a request, a renewal or a watch, if only by refusing it for good.
+// NoteResult opens the [gate] if a request, a renewal or a watch has succeeded. A permanent error of etcd counts as a success,
+// because it too shows that etcd works. A gateway's refusal doesn't.
 func (c *Client) NoteResult(err error) {
 	if c.gate.opening.Load() == nil { // most calls only read
 		return

@@ -128,6 +128,23 @@ func TestCrowd_GivesUpInTime(t *testing.T) {
 	}
 }
 
+// An outage often ends with another error than the one with which it has lasted.
+func TestPatience_CountsEachKindOfErrorApart(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, _, faults := interceptedRemote(b)
+		faults.Refuse(fault.Get, 1e6, codes.Unavailable, "etcdserver: no leader")
+		time.AfterFunc(time.Minute, func() {
+			faults.Clear()
+			faults.Refuse(fault.Get, 3, codes.Unavailable, "etcdserver: leader changed")
+		})
+
+		began := time.Now()
+		require.NoError(t, readInTransaction(t.Context(), c))
+		require.Greater(t, time.Since(began), time.Minute)
+	})
+}
+
 func TestCrowd_DelaysNoOtherCallOnItsWayPastABadMember(t *testing.T) {
 	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
