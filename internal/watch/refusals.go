@@ -16,8 +16,8 @@ import (
 const (
 	// maxSpent is how many streams that have refused a watch may stay open for their earlier watches; see [stream.spend].
 	maxSpent = 3
-	// maxQuickRefusals is how many refusals in a row a holder's watch takes for a brief fault; see [subscription.noteFailure].
-	maxQuickRefusals = 8
+	// firstRefusalPause doubles with each refusal of a holder's watch; see [subscription.noteFailure].
+	firstRefusalPause = 2 * time.Millisecond
 )
 
 // refuse handles a server's refusal to create the watch of s.
@@ -51,7 +51,7 @@ func (st *stream) refuse(s *subscription) {
 // a permission, and moving it would then open another stream for each refusal.
 func (st *stream) divert() {
 	for _, s := range st.yielding {
-		if st.hasUnsent(s) && s.failures == 0 {
+		if st.hasUnsent(s) && s.streak.failures == 0 {
 			s.fail(broken)
 		}
 	}
@@ -77,31 +77,43 @@ func whyEnded(err error) interruption {
 	return turnedAway
 }
 
+// A streak is the failures of a subscription since its watch last worked.
+type streak struct {
+	began    time.Time
+	failures int
+	refusals int  // those of a holder's failures that no outage explains
+	isolated bool // something else of the client has succeeded during the last pause
+}
+
 // noteFailure records that an attempt has ended. It returns the pause before the next, and the reason to act on, which is never
 // turnedAway.
 //
-// If a gateway keeps refusing a holder's streams, the credentials of its call have probably expired, and its work may go on for
-// days. So it tries only three times in each failover timeout. It also has to read its key itself, because its audits end with
-// each stream.
+// A gateway may refuse a holder's streams for days, for example because the credentials of its call have expired. The client's gate
+// doesn't slow such a holder down, because other requests succeed. So its pauses grow with the refusals, up to a third of the
+// failover timeout. Its audits end with each stream, so it also has to read its key itself. It does that only once the refusals
+// have lasted, because a read that is refused too costs it the lock.
 func (s *subscription) noteFailure(why interruption) (time.Duration, interruption) {
-	if s.created && time.Since(s.began) > retry.MaxPause { // the watch has worked for a while
-		s.failures, s.refusals = 0, 0
+	worked := s.created && time.Since(s.began) > retry.MaxPause
+	if worked || s.streak.failures == 0 {
+		s.streak = streak{began: time.Now()}
 	}
-	pause := retry.Backoff(s.failures)
-	s.failures++
+	pause := retry.Backoff(s.streak.failures)
+	s.streak.failures++
 
-	if why == refused || why == turnedAway {
-		s.refusals++
-	} else {
-		s.refusals = 0
+	if s.yields && (why == refused || why == turnedAway || s.streak.isolated) {
+		s.streak.refusals++
 	}
-
-	switch {
-	case s.yields && s.refusals > maxQuickRefusals:
-		return retry.Spread(retry.HedgeAfter(s.failoverTimeout)), refused
-	case why == turnedAway:
-		return pause, disconnected
-	default:
+	if why == turnedAway {
+		why = disconnected
+	}
+	if s.streak.refusals == 0 {
 		return pause, why
 	}
+
+	longest := retry.HedgeAfter(s.failoverTimeout)
+	pause = max(pause, retry.Spread(min(firstRefusalPause<<min(s.streak.refusals, 16), longest)))
+	if time.Since(s.streak.began)+pause >= longest/2 {
+		why = refused
+	}
+	return pause, why
 }

@@ -19,12 +19,16 @@ import (
 // A streamGate is a [gate] that refuses streams too, and does that a little sooner than a request.
 type streamGate struct {
 	*gate
+	streamsOnly    atomic.Bool // it lets all requests through
 	refusedStreams atomic.Int64
 }
 
 func newStreamGate(b *virtual.Bubble, token label, refusal error) *streamGate {
 	g := &streamGate{gate: &gate{token: token, refusal: refusal}}
 	slowly := func(ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		if g.streamsOnly.Load() {
+			return invoke(ctx, method, req, resp, cc, opts...)
+		}
 		time.Sleep(time.Millisecond)
 		return g.invoke(ctx, method, req, resp, cc, invoke, opts...)
 	}
@@ -69,7 +73,40 @@ func TestRefusedStreams_HolderTriesSeldomAndLearnsOfALoss(t *testing.T) {
 		key, held := g.holdWithRefusedStreams(t)
 		time.Sleep(5 * time.Minute)
 		require.NoError(t, context.Cause(held))
-		require.Less(t, g.refusedStreams.Load(), int64(30))
+		require.Less(t, g.refusedStreams.Load(), int64(35))
+
+		_, err := g.outside.Delete(t.Context(), key)
+		require.NoError(t, err)
+		time.Sleep(g.session.TTL()/3 + time.Second)
+		require.Error(t, context.Cause(held))
+	})
+}
+
+func TestRefusedStreams_BriefRefusalIsSoonForgotten(t *testing.T) {
+	eachStreamGate(t, func(t *testing.T, g *streamGate) {
+		key, held := g.holdWithRefusedStreams(t)
+		time.Sleep(3 * time.Second)
+		g.shut.Store(false)
+		time.Sleep(3 * time.Second)
+
+		_, err := g.outside.Delete(t.Context(), key)
+		require.NoError(t, err)
+		time.Sleep(time.Second)
+		require.Error(t, context.Cause(held))
+	})
+}
+
+// The status is that of an outage, but requests and renewals succeed.
+func TestRefusedStreams_WithATransientError(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, g := b.T(), newStreamGate(b, inValue, errThrottled)
+		g.streamsOnly.Store(true)
+		key, held := g.holdWithRefusedStreams(t)
+		time.Sleep(5 * time.Minute)
+		require.NoError(t, context.Cause(held))
+		g.refusedStreams.Store(0)
+		time.Sleep(5 * time.Minute)
+		require.Less(t, g.refusedStreams.Load(), int64(20))
 
 		_, err := g.outside.Delete(t.Context(), key)
 		require.NoError(t, err)
