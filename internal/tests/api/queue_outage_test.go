@@ -116,6 +116,18 @@ func TestOutage_WaiterFailsATTLAfterEtcdHasResponded(t *testing.T) {
 	})
 }
 
+func TestOutage_WaiterDoesNotTakeAFailingWatchForTheHoldersEnd(t *testing.T) {
+	t.Parallel()
+	eachStandby(t, func(t *testing.T, s *standby) {
+		s.session.Done()
+		back := s.cutOff()
+		s.faults.Refuse(fault.Watch, 1e6, codes.Unavailable, "over quota")
+		back()
+		time.Sleep(standbyTTL * 9 / 10)
+		etcdtest.RequireBlocked(t, s.call)
+	})
+}
+
 func TestOutage_WaiterDoesNotWaitForALaterHolder(t *testing.T) {
 	t.Parallel()
 	eachStandby(t, func(t *testing.T, s *standby) {
