@@ -79,10 +79,10 @@ func whyEnded(err error) interruption {
 
 // A streak is the failures of a subscription since its watch last worked.
 type streak struct {
-	began    time.Time
-	failures int
-	refusals int  // those of a holder's failures that no outage explains
-	isolated bool // something else of the client has succeeded during the last pause
+	failures     int
+	refusals     int // those of a holder's failures that no outage explains
+	firstRefusal time.Time
+	isolated     bool // something else of the client has succeeded during the last pause
 }
 
 // noteFailure records that an attempt has ended. It returns the pause before the next, and the reason to act on, which is never
@@ -90,17 +90,19 @@ type streak struct {
 //
 // A gateway may refuse a holder's streams for days, for example because the credentials of its call have expired. The client's gate
 // doesn't slow such a holder down, because other requests succeed. So its pauses grow with the refusals, up to a third of the
-// failover timeout. Its audits end with each stream, so it also has to read its key itself. It does that only once the refusals
-// have lasted, because a read that is refused too costs it the lock.
+// failover timeout. Its audits end with each stream, so it also has to read its key itself. Unless a server has refused the watch
+// itself, it does that only once the refusals have lasted, because a read that is refused too costs it the lock.
 func (s *subscription) noteFailure(why interruption) (time.Duration, interruption) {
-	worked := s.created && time.Since(s.began) > retry.MaxPause
-	if worked || s.streak.failures == 0 {
-		s.streak = streak{began: time.Now()}
+	if s.created && time.Since(s.began) > retry.MaxPause { // the watch has worked for a while
+		s.streak = streak{}
 	}
 	pause := retry.Backoff(s.streak.failures)
 	s.streak.failures++
 
 	if s.yields && (why == refused || why == turnedAway || s.streak.isolated) {
+		if s.streak.refusals == 0 {
+			s.streak.firstRefusal = time.Now()
+		}
 		s.streak.refusals++
 	}
 	if why == turnedAway {
@@ -112,7 +114,7 @@ func (s *subscription) noteFailure(why interruption) (time.Duration, interruptio
 
 	longest := retry.HedgeAfter(s.failoverTimeout)
 	pause = max(pause, retry.Spread(min(firstRefusalPause<<min(s.streak.refusals, 16), longest)))
-	if time.Since(s.streak.began)+pause >= longest/2 {
+	if time.Since(s.streak.firstRefusal)+pause >= longest/2 {
 		why = refused
 	}
 	return pause, why

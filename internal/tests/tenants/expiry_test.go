@@ -190,11 +190,14 @@ func TestExpiry_CleanupOutlastsAGatewayThatRefusesEverything(t *testing.T) {
 			g.strict.Store(true)
 			return nil
 		})
-		time.Sleep(20 * time.Minute)
+		time.Sleep(15 * time.Minute)
+		g.requests.Store(0)
+		time.Sleep(5 * time.Minute)
+		require.Less(t, g.requests.Load(), int64(40))
 		require.NotEmpty(t, etcdtest.Keys(t, g.outside, "locks/"))
 
 		g.shut.Store(false)
-		time.Sleep(4 * time.Second)
+		time.Sleep(g.session.TTL() + time.Second)
 		require.Empty(t, etcdtest.Keys(t, g.outside, "locks/"))
 	})
 }

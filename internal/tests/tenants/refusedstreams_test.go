@@ -115,6 +115,29 @@ func TestRefusedStreams_WithATransientError(t *testing.T) {
 	})
 }
 
+// Only the renewals get through.
+func TestRefusedStreams_ReadsDoNotPileUp(t *testing.T) {
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, g := b.T(), &streamGate{gate: &gate{token: inValue, refusal: errThrottled}}
+		refuseStream := func(
+			ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
+		) (grpc.ClientStream, error) {
+			if desc.StreamName == "Watch" {
+				return nil, errThrottled
+			}
+			return open(ctx, desc, cc, method, opts...)
+		}
+		g.process = newProcess(b, "shared", concurrency.Passive(grpc.WithChainUnaryInterceptor(g.invoke), grpc.WithChainStreamInterceptor(refuseStream))...)
+		defer g.shut.Store(false)
+		g.strict.Store(true)
+		_, held := g.holdWithRefusedStreams(t)
+
+		time.Sleep(20 * time.Minute)
+		require.NoError(t, context.Cause(held))
+		require.Less(t, len(b.LibraryGoroutines()), 20)
+	})
+}
+
 func TestRefusedStreams_HolderThatCannotReadItsKeyStops(t *testing.T) {
 	eachStreamGate(t, func(t *testing.T, g *streamGate) {
 		_, held := g.holdWithRefusedStreams(t)
