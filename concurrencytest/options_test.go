@@ -46,7 +46,7 @@ func TestClient_InterceptorsRun(t *testing.T) {
 	}
 }
 
-func TestClient_CallsShareOnlyWithPassiveOptions(t *testing.T) {
+func TestClient_CallsShareAsInProduction(t *testing.T) {
 	const calls = 64
 	noWork := func(context.Context, *concurrency.Held) error { return nil }
 	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
@@ -72,6 +72,10 @@ func TestClient_CallsShareOnlyWithPassiveOptions(t *testing.T) {
 		assert.Less(t, writes(), int64(2*calls), "no options")
 		assert.Less(t, writes(concurrency.Passive(own...)...), int64(2*calls), "passive interceptors")
 		assert.Less(t, writes(failover.DialOptions()...), int64(2*calls), "failover")
+
+		blind := grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: time.Minute})
+		assert.Less(t, writes(blind), int64(2*calls), "keepalive")
+		assert.EqualValues(t, 2*calls, writes(append(failover.DialOptions(), blind)...), "keepalive beside failover")
 	})
 }
 

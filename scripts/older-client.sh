@@ -18,6 +18,7 @@ go mod tidy
 
 [[ $(go list -f '{{.Dir}}' $client) == *"@$version" ]] || { echo "the client is no longer $version" >&2; exit 1; }
 go test -race -vet=off -count=1 -tags check .
+go test -race -vet=off -count=1 -mod=mod -run TestBlind_ "$module/internal/rawclient" # the client's own settings differ by version
 
 adapters=$module/adapters
 go mod edit -require $adapters@v0.0.0 -replace "$adapters=$checkout/adapters"

@@ -65,6 +65,7 @@ var (
 	connSubchannels = fieldPath{"conns"}
 	canResetBackoff = declareCheck("grpc.ClientConn.conns, or what ResetConnectBackoff needs", resetBackoffFits)
 
+	connSettings       = fieldPath{"dopts"}
 	connCredentials    = declare[[]credentials.PerRPCCredentials](new(grpc.ClientConn), "dopts", "copts", "PerRPCCredentials")
 	subConnCredentials = declareIn[subConn, []credentials.PerRPCCredentials](subConnType(), "ac", "dopts", "copts", "PerRPCCredentials")
 )

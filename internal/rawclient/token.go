@@ -71,7 +71,7 @@ func tokenIn(c credentials.PerRPCCredentials) string {
 func etcdsAmong(all []credentials.PerRPCCredentials) tokenCredentials {
 	for _, c := range all {
 		t := reflect.TypeOf(c)
-		if c, ok := c.(tokenCredentials); ok && t.Kind() == reflect.Pointer && t.Elem().PkgPath() == "go.etcd.io/etcd/client/v3/credentials" {
+		if c, ok := c.(tokenCredentials); ok && t.Kind() == reflect.Pointer && t.Elem().PkgPath() == etcdClientPath+"/credentials" {
 			return c
 		}
 	}

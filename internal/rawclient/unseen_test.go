@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/connectivity"
 )
 
-// Unseen reads the private field cfg of etcd's client. If etcd renames it, no calls share anything.
+// Unseen reads the private field cfg of etcd's client. If etcd renames it, Passive has no effect.
 func TestClient_Unseen(t *testing.T) {
 	address := serve(t, nil)
 	plain, err := v3.New(v3.Config{Endpoints: []string{address}, Logger: zap.NewNop()})
@@ -18,7 +18,7 @@ func TestClient_Unseen(t *testing.T) {
 	reaches(t, plain, connectivity.Ready)
 	require.True(t, New(plain).Unseen())
 
-	withOptions := dialer(t, address)
-	reaches(t, withOptions, connectivity.Ready)
-	require.False(t, New(withOptions).Unseen())
+	interceptor := sightedOptions()["unary chain"]
+	require.False(t, New(dialWith(t, address, asItIs, interceptor)).Unseen())
+	require.True(t, New(dialWith(t, address, asItIs, Own(interceptor)...)).Unseen())
 }

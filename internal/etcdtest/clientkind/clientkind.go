@@ -1,6 +1,6 @@
 // Package clientkind selects the kind of client that the fixtures give to black-box tests.
 //
-// The calls of a plain client share requests, watches and values. Those of a client with a dial option that is not passive
+// The calls of a plain client share requests, watches and values. Those of a client with an interceptor that is not passive
 // share nothing, and take other paths through the library. So the tests run with each kind:
 //
 //	make black-box CLIENT=plain
@@ -10,6 +10,7 @@
 package clientkind
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"testing"
@@ -36,9 +37,14 @@ func Intercepted() bool {
 // DialOptions returns the dial options for a client of the selected kind. They include opts, which don't affect the kind.
 func DialOptions(opts ...grpc.DialOption) []grpc.DialOption {
 	if Intercepted() {
-		return append(rawclient.Own(opts...), grpc.EmptyDialOption{})
+		return append(rawclient.Own(opts...), grpc.WithChainUnaryInterceptor(passOn))
 	}
 	return rawclient.Own(opts...)
+}
+
+// passOn is a real interceptor, because a client whose options can't see a call shares like a plain one.
+func passOn(ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	return invoke(ctx, method, req, resp, cc, opts...)
 }
 
 // Pick returns the value for the selected kind, such as a count of requests.

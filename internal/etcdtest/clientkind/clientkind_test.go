@@ -7,7 +7,6 @@ import (
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
-	"google.golang.org/grpc"
 
 	"example.com/etcd/concurrency/internal/rawclient"
 )
@@ -16,7 +15,7 @@ func TestVariableDecidesWhetherCallsShare(t *testing.T) {
 	for kind, shares := range map[string]bool{"": true, "plain": true, "intercepted": false} {
 		t.Setenv(variable, kind)
 		c, err := clientv3.New(clientv3.Config{
-			Endpoints: []string{"unix://" + t.TempDir() + "/none"}, Logger: zap.NewNop(), DialOptions: DialOptions(grpc.WithUserAgent("test")),
+			Endpoints: []string{"unix://" + t.TempDir() + "/none"}, Logger: zap.NewNop(), DialOptions: DialOptions(),
 		})
 		require.NoError(t, err)
 		defer c.Close()
