@@ -1,35 +1,44 @@
 package broker
 
 import (
+	"context"
 	"sync/atomic"
 
 	v3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"example.com/etcd/concurrency/internal/contexts"
 	"example.com/etcd/concurrency/internal/rawclient"
 )
 
 // busyJoins is how many joins in flight would gain much from batches.
 const busyJoins = 8
 
-// An advice tells a program once that its own code keeps a busy Broker from batching. The zero value is ready to use.
+// An advice tells a program once why a busy Broker can't batch. The zero value is ready to use.
 type advice struct {
 	joins atomic.Int64 // in flight
 	given atomic.Bool
 }
 
-// beginJoin is called before a join that goes alone because code of the program may see it.
-func (a *advice) beginJoin(client *v3.Client) {
+// beginJoin is called before the join of a call that may not share. unseen is [rawclient.Client.Unseen].
+func (a *advice) beginJoin(ctx context.Context, client *v3.Client, unseen bool) {
 	if a.joins.Add(1) < busyJoins {
 		return
 	}
-
-	alreadyGiven := a.given.Swap(true)
-	if !alreadyGiven {
-		rawclient.Logger(client).Warn("concurrency: Locks can't batch its calls, because the client has wrappers or dial options that "+
-			"may treat them differently. If they treat all calls alike, pass the options through concurrency.Passive",
-			zap.String("see", "docs/performance.md#no-speed-up"))
+	if alreadyGiven := a.given.Swap(true); alreadyGiven {
+		return
 	}
+
+	reason := "the client has wrappers or dial options that may treat them differently. " +
+		"If they treat all calls alike, pass the options through concurrency.Passive"
+	if unseen {
+		reason = "their contexts have gRPC metadata by which a gateway may treat them differently"
+	}
+	fields := []zap.Field{zap.String("see", "docs/performance.md#no-speed-up")}
+	if headers := contexts.ScopeHeaders(ctx); len(headers) > 0 {
+		fields = append(fields, zap.Strings("headers", headers))
+	}
+	rawclient.Logger(client).Warn("concurrency: Locks can't batch its calls, because "+reason, fields...)
 }
 
 func (a *advice) endJoin() { a.joins.Add(-1) }
