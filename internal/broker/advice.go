@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"strings"
 	"sync/atomic"
 
 	v3 "go.etcd.io/etcd/client/v3"
@@ -29,16 +30,17 @@ func (a *advice) beginJoin(ctx context.Context, client *v3.Client, unseen bool) 
 		return
 	}
 
-	reason := "the client has wrappers or dial options that may treat them differently. " +
-		"If they treat all calls alike, pass the options through concurrency.Passive"
-	if unseen {
-		reason = "their contexts have gRPC metadata by which a gateway may treat them differently"
-	}
+	var reasons []string
 	fields := []zap.Field{zap.String("see", "docs/performance.md#no-speed-up")}
+	if !unseen {
+		reasons = append(reasons, "the client has wrappers or dial options that may treat them differently "+
+			"(if they treat all calls alike, pass all the options through concurrency.Passive)")
+	}
 	if headers := contexts.ScopeHeaders(ctx); len(headers) > 0 {
+		reasons = append(reasons, "their contexts have gRPC metadata by which a gateway may treat them differently")
 		fields = append(fields, zap.Strings("headers", headers))
 	}
-	rawclient.Logger(client).Warn("concurrency: Locks can't batch its calls, because "+reason, fields...)
+	rawclient.Logger(client).Warn("concurrency: Locks can't batch its calls, because "+strings.Join(reasons, ", and "), fields...)
 }
 
 func (a *advice) endJoin() { a.joins.Add(-1) }

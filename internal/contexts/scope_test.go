@@ -11,7 +11,7 @@ import (
 func TestManualListsTheTracingKeys(t *testing.T) {
 	page, err := os.ReadFile("../../docs/performance.md")
 	require.NoError(t, err)
-	list := regexp.MustCompile(`(?s)These headers don't prevent sharing:\n(.*?)\n\n`).FindSubmatch(page)
+	list := regexp.MustCompile(`(?s)neither do these headers:\n(.*?)\n\n`).FindSubmatch(page)
 	require.NotNil(t, list)
 
 	var listed []string

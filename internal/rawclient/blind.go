@@ -15,6 +15,9 @@ import (
 //
 // A setting is blind if no value of it gets the context of a call. It may get that of a connection, as a dialer and transport
 // credentials do, which gRPC derives from context.Background. Or it may get messages, as a compressor does.
+//
+// What a program registers with gRPC for the whole process is not judged, with or without dial options. So a balancer that it has
+// registered in place of gRPC's round_robin sees shared requests.
 
 // blindSettings has the blind fields of gRPC's dialOptions and transport.ConnectOptions, with their types.
 var blindSettings = map[string]string{

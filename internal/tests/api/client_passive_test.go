@@ -30,7 +30,7 @@ func TestPassive_BusyLocksSaysOnceWhyItCannotBatch(t *testing.T) {
 	}{
 		"an interceptor":   {seen, burst, "x-request-id", "concurrency.Passive", nil},
 		"a header":         {unseen, burst, "correlation-id", "gRPC metadata", []any{"correlation-id"}},
-		"both":             {seen, burst, "user", "concurrency.Passive", []any{"user"}},
+		"both":             {seen, burst, "user", "concurrency.Passive), and their contexts", []any{"user"}},
 		"an exempt header": {unseen, burst, "x-request-id", "", nil},
 		"few calls":        {seen, 4, "user", "", nil},
 	} {

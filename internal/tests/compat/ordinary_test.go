@@ -47,7 +47,7 @@ func TestParty_IsOrdinary(t *testing.T) {
 	}
 }
 
-// Mutexes share requests only on a client that has neither a wrapper nor a dial option of the program.
+// Mutexes share requests only on a client that has neither a wrapper nor an interceptor of the program.
 func TestParty_SharesRequestsUnlessWrapped(t *testing.T) {
 	eachPass(t, virtualServer, func(e *env) {
 		const locks = 64

@@ -61,7 +61,7 @@ func (s *server) start(lib library.Library, v variant) *run {
 	r.config = clientv3.Config{
 		Endpoints: []string{endpoint},
 		Logger:    zap.New(core),
-		// With an option of the program, the calls of a Mutex would never share requests.
+		// The mark lets calls share beside the failover options too.
 		DialOptions: rawclient.Own(grpc.WithContextDialer(s.wire.dial)),
 	}
 	for _, step := range v.build {

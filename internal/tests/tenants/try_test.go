@@ -106,7 +106,7 @@ func TestTry_BurstForPermitsCostsARequestEach(t *testing.T) {
 // More calls arrive than may join at once, so the try finds a backlog.
 func TestTry_GetsAPermitThatNobodyHasClaimed(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t, p := b.T(), newProcess(b, "shared", grpc.EmptyDialOption{})
+		t, p := b.T(), newProcess(b, "shared", grpc.WithChainUnaryInterceptor(countKV(new(atomic.Int64))))
 		p.network.SetRoundTrip(virtual.RoundTrip{Min: 5 * time.Millisecond, Max: 50 * time.Millisecond})
 		permits := concurrency.Permits(42)
 		work := func(context.Context) error {
@@ -129,7 +129,7 @@ func TestTry_GetsAPermitThatNobodyHasClaimed(t *testing.T) {
 // At any time, some call is taking or releasing a permit.
 func TestTry_SteadyLoadForPermitsGetsAnswers(t *testing.T) {
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t, p := b.T(), newProcess(b, "shared", grpc.EmptyDialOption{})
+		t, p := b.T(), newProcess(b, "shared", grpc.WithChainUnaryInterceptor(countKV(new(atomic.Int64))))
 		p.network.SetRoundTrip(virtual.RoundTrip{Min: 45 * time.Millisecond, Max: 55 * time.Millisecond})
 
 		var all sync.WaitGroup
