@@ -59,6 +59,11 @@ func checkOrder(h History, tally Tally) (found []Violation) {
 		at := position{hold.Name, hold.Lease}
 		holds[at] = append(holds[at], hold)
 	}
+	lives := map[position][]Life{}
+	for _, life := range all(h, func(r Record) *Life { return r.Life }) {
+		at := position{life.Name, life.Lease}
+		lives[at] = append(lives[at], life)
+	}
 	for _, life := range all(h, func(r Record) *Life { return r.Life }) {
 		at := position{life.Name, life.Lease}
 		lost := losses.cap(life.Gone, Ticket{life.Name, life.Token}, life.Lease) < life.Gone
@@ -74,7 +79,7 @@ func checkOrder(h History, tally Tally) (found []Violation) {
 
 		judged := false
 		for _, c := range calls[at] {
-			if !waited(c, life, calls[at]) {
+			if !waited(c, life, calls[at]) || replacesLostKey(c, life, lives[at], losses) {
 				continue
 			}
 			judged = true
@@ -102,6 +107,14 @@ func waited(c Call, life Life, others []Call) bool {
 		}
 	}
 	return true
+}
+
+// replacesLostKey reports whether another client has deleted an earlier key of c. The call had no position to keep then, and
+// the later key may be that of a join that arrived late.
+func replacesLostKey(c Call, later Life, lives []Life, lost losses) bool {
+	return slices.ContainsFunc(lives, func(l Life) bool {
+		return l.Token < later.Token && l.Created >= c.Call && lost.cap(l.Gone, Ticket{l.Name, l.Token}, l.Lease) < l.Gone
+	})
 }
 
 // reached reports whether the store is known to have had the revision before the time. The arrival of an event can't show

@@ -263,6 +263,13 @@ var cases = []struct {
 {"life":{"name":"a","token":5,"lease":3,"created":11,"deleted":6,"gone":15}}
 {"life":{"name":"a","token":7,"lease":3,"created":16}}
 {"hold":{"client":1,"package":"here","name":"a","token":7,"lease":3,"start":21,"end":25}}`},
+	{"an evicted waiter that deleted the key of its late join", "", `
+{"call":{"client":1,"package":"here","op":"Lock","name":"a","lease":3,"call":10,"return":20}}
+{"loss":{"name":"a","token":3,"at":12}}
+{"life":{"name":"a","token":3,"lease":3,"created":11,"deleted":4,"gone":13}}
+{"life":{"name":"a","token":5,"lease":3,"created":14,"deleted":6,"gone":15}}
+{"life":{"name":"a","token":7,"lease":3,"created":16}}
+{"hold":{"client":1,"package":"here","name":"a","token":7,"lease":3,"start":21,"end":25}}`},
 	{"a key that was gone before the call, and whose events came late", "", `
 {"hold":{"client":2,"package":"here","name":"b","token":7,"start":5,"end":6}}
 {"life":{"name":"b","token":7}}
