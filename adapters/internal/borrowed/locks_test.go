@@ -3,6 +3,7 @@ package borrowed
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -170,4 +171,13 @@ func playInspect(t *testing.T, p *process) {
 			clear(line.Participants)
 		}
 	}
+}
+
+// The error names the prefix, which is too long for a request.
+func playCheckAccess(t *testing.T, p *process) {
+	prefix := strings.Repeat("x", 1<<20)
+	err := concurrency.CheckAccess(t.Context(), p.client, p.lend("locks/"), p.lend(prefix))
+	p.reuse()
+	require.Error(t, err)
+	require.True(t, strings.Contains(err.Error(), prefix))
 }

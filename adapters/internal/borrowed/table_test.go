@@ -24,6 +24,7 @@ var table = []struct {
 	{"Locks.Do Locks.Acquire NewLocks", playLocks},
 	{"NewBarrier NewDoubleBarrier", playBarriers},
 	{"Inspect InspectPrefix", playInspect},
+	{"CheckAccess", playCheckAccess},
 
 	{"NewElection Election.Campaign Election.Proclaim Election.Header Election.Lead", playElection},
 	{"ResumeElection", playResumeElection},
