@@ -175,6 +175,7 @@ type Sighting struct {
 	Who
 	Stream int64         `json:"stream,omitempty"` // the call that reported it, 0: a single read
 	Name   string        `json:"name"`
+	Lease  int64         `json:"lease,omitempty"` // of the session whose Leader has found nobody
 	Token  int64         `json:"token"`           // 0: nobody led
 	Value  string        `json:"value,omitempty"` // at the revision To
 	From   int64         `json:"from"`

@@ -250,6 +250,13 @@ var cases = []struct {
 {"life":{"name":"g","token":3,"deleted":6,"gone":20}}
 {"life":{"name":"g","token":7}}
 {"sighting":{"client":1,"package":"here","name":"g","token":0,"from":4,"to":8,"at":20}}`},
+	{"no leader while a key of the own session was first", "", `
+{"life":{"name":"e","token":3,"lease":2,"deleted":6,"gone":20}}
+{"sighting":{"client":1,"package":"here","name":"e","lease":2,"token":0,"from":4,"to":5,"at":20}}`},
+	{"no leader while a key of the own session was second", "sighting here", `
+{"life":{"name":"e","token":3,"lease":1,"deleted":6,"gone":20}}
+{"life":{"name":"e","token":4,"lease":2}}
+{"sighting":{"client":1,"package":"here","name":"e","lease":2,"token":0,"from":4,"to":5,"at":20}}`},
 	{"past a barrier that was closed", "sighting here", `
 {"life":{"name":"g","token":3,"deleted":6,"gone":20}}
 {"sighting":{"client":1,"package":"here","name":"g","token":0,"from":4,"to":5,"at":20}}`},

@@ -423,8 +423,13 @@ func checkWrites(h History, tally Tally) (found []Violation) {
 func checkSightings(h History, tally Tally) (found []Violation) {
 	names := queues(h)
 	for _, s := range all(h, func(r Record) *Sighting { return r.Sighting }) {
-		tally.Judge("sighting")
 		l := names[s.Name]
+		if s.Token == 0 && s.Package == Here && !l.vacant(s.From, s.To) && l.ledBy(s.Lease, s.From, s.To) {
+			tally.Excuse("sighting") // Leader hides a key that its session is going to delete
+			continue
+		}
+
+		tally.Judge("sighting")
 		if s.Token == 0 {
 			if !l.vacant(s.From, s.To) {
 				found = append(found, Violation{"sighting", s.Package, s.At, fmt.Sprintf(
@@ -441,6 +446,14 @@ func checkSightings(h History, tally Tally) (found []Violation) {
 		}
 	}
 	return found
+}
+
+// ledBy reports whether a key of the lease has led at a revision between the given ones.
+func (l *queue) ledBy(lease, from, to int64) bool {
+	return lease != 0 && slices.ContainsFunc(l.lives, func(life Life) bool {
+		began, ended := reignOf(l, life.Token, "", 0)
+		return life.Lease == lease && began < ended && began <= to && from < ended
+	})
 }
 
 // vacant reports whether there was a revision, between the given ones, at which nobody led.
