@@ -3,6 +3,8 @@ package concurrency
 import (
 	"context"
 	"fmt"
+	"slices"
+	"sync"
 	"time"
 
 	v3 "go.etcd.io/etcd/client/v3"
@@ -38,19 +40,25 @@ func CheckAccess(ctx context.Context, client *v3.Client, prefixes ...string) err
 		prefixes = []string{""}
 	}
 
-	state := perclient.Of(client)
-	for _, prefix := range prefixes {
-		switch err := checkPrefix(ctx, state, prefix); {
-		case err == nil:
-		case ctx.Err() == context.DeadlineExceeded:
-			return errs.Join(state.Conn.Diagnose(ErrUnavailable), ctx.Err())
-		case ctx.Err() != nil || state.Conn.Closed():
-			return context.Canceled
-		default:
-			return fmt.Errorf("concurrency: checking access to the prefix %q: %w", prefix, err)
-		}
+	// One after the other, each prefix could wait a second for a frozen member.
+	state, results := perclient.Of(client), make([]error, len(prefixes))
+	var checks sync.WaitGroup
+	for i, prefix := range prefixes {
+		checks.Go(func() { results[i] = checkPrefix(ctx, state, prefix) })
 	}
-	return nil
+	checks.Wait()
+
+	i := slices.IndexFunc(results, func(err error) bool { return err != nil })
+	switch {
+	case i < 0:
+		return nil
+	case ctx.Err() == context.DeadlineExceeded:
+		return errs.Join(state.Conn.Diagnose(ErrUnavailable), ctx.Err())
+	case ctx.Err() != nil || state.Conn.Closed():
+		return context.Canceled
+	default:
+		return fmt.Errorf("concurrency: checking access to the prefix %q: %w", prefixes[i], results[i])
+	}
 }
 
 // checkPrefix sends a transaction whose condition is never true. etcd checks the permissions and the space for its operations all

@@ -1,33 +1,51 @@
 package lock
 
-import "math"
+import (
+	"math"
+	"slices"
+)
 
-// Abandoned reports whether leader, which the caller has seen at the head of the queue, is a ticket that the session is going
-// to delete. A program that was told of it would take itself for the leader, beside the next candidate.
-func (e *Election) Abandoned(leader Ticket) (abandoned bool) {
-	p := e.participant()
-	if leader.Key != p.key() {
-		return false
+// A Fate says what the session is going to do with a ticket that a reader has seen at the head of the queue.
+type Fate int
+
+// The fates of a ticket.
+const (
+	Kept      Fate = iota // it is in use, or may be another session's
+	Abandoned             // the session is going to delete it, so a program that was told of it would lead beside the next candidate
+	Unknown               // it has the session's key, and either stays or was deleted since it was seen
+)
+
+// FateOf returns the fate of the leader's ticket. e is nil for an observer without a session.
+func (e *Election) FateOf(leader Ticket) Fate {
+	if e == nil || leader.Key != e.participant().key() {
+		return Kept
 	}
 
-	// Ask the sweeper first. If it finds the ticket and forgets the key meanwhile, the ticket has ended.
-	joinInDoubt := p.session.sweeper.expectsJoin(leader.Key)
-	p.session.updateTicket(leader, func(k *sharedKey) { abandoned = k.isAbandoned(leader.Rev, joinInDoubt) })
-	return abandoned
+	s := e.participant().session
+	if fate := s.decidedFate(leader); fate != Unknown {
+		return fate
+	}
+	if s.sweeper.expectsJoin(leader.Key) {
+		return Abandoned
+	}
+	return s.decidedFate(leader) // the sweeper may have found the ticket just now
 }
 
-// isAbandoned reports whether the ticket has ended, or is deleted by rule 3 as soon as it is found.
-func (k *ownKey) isAbandoned(rev int64, joinInDoubt bool) bool {
-	switch {
-	case k.held:
-		return false
-	case k.hasEnded(rev):
-		return true
-	case k.users > 0 || k.isInherited(rev) || k.mayBeTheirs(rev):
-		return false
-	default:
-		return joinInDoubt || k.isDoubtful(rev)
-	}
+// decidedFate is [Election.FateOf] without the joins that the [sweeper] is still looking for.
+func (s *Session) decidedFate(t Ticket) (fate Fate) {
+	s.updateTicket(t, func(k *sharedKey) {
+		switch {
+		case t.Rev == k.ticket && (k.held || k.users > 0):
+			fate = Kept
+		case slices.Contains(k.deleting, t.Rev):
+			fate = Abandoned
+		case t.Rev <= k.inheritedUpTo || k.mayBeTheirs(t.Rev):
+			fate = Kept
+		default:
+			fate = Unknown
+		}
+	})
+	return fate
 }
 
 // expectsJoin reports whether the key is still being read for a join of any caller.

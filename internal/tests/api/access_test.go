@@ -3,6 +3,7 @@ package api_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -43,10 +44,11 @@ func TestCheckAccess_GetsPastAFrozenMember(t *testing.T) {
 	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
 		t, c, _, faults := interceptedRemote(b)
-		for nth := 1; nth < 12; nth += 3 {
+		for nth := 1; nth < 60; nth += 3 {
 			defer faults.Hold(fault.Txn, nth).Open()
 		}
-		require.NoError(t, within(t, 5*time.Second, func() error { return concurrency.CheckAccess(t.Context(), c, "a/", "b/", "c/", "d/") }))
+		prefixes := slices.Repeat([]string{"locks/"}, 12)
+		require.NoError(t, within(t, 3*time.Second, func() error { return concurrency.CheckAccess(t.Context(), c, prefixes...) }))
 	})
 }
 
