@@ -116,6 +116,12 @@ func TestClient_InvalidOptionPanics(t *testing.T) {
 	})
 }
 
+func TestClient_NilOptionPanics(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		require.PanicsWithValue(t, "concurrency: Server.Client: nil option", func() { etcd.Client(grpc.WithUserAgent("a"), nil) })
+	})
+}
+
 // lockThroughFaults lets a client with the options wait for a lock during a disconnection and a restart, and lose it in a stall.
 func lockThroughFaults(t *testing.T, etcd *concurrencytest.Server, opts ...grpc.DialOption) {
 	other, _ := etcd.Client()
