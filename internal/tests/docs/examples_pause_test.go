@@ -24,6 +24,7 @@ var worstMoments = []struct{ example, before string }{
 	{"ExampleLocks_Do", `ctx, cancel := context.WithTimeout(ctx,`},
 	{"ExampleLocks_Do_withPermit", `fmt.Println("packing`},
 	{"ExampleLocks_Acquire", `fmt.Println("importing"`},
+	{"ExampleHeld_Deadline", `err := send(`},
 	{"ExampleShared", `write := `},
 	{"ExampleWithGuard", `stm.Put(`},
 	{"ExamplePermits", `exported.Add(`},
