@@ -2,12 +2,10 @@ package lock
 
 import (
 	"context"
-	"errors"
 
 	"google.golang.org/grpc/metadata"
 
 	"example.com/etcd/concurrency/internal/contexts"
-	"example.com/etcd/concurrency/internal/retry"
 )
 
 // The credentials of a call that may not share can expire, or be throttled, while its ticket still exists. A request about that
@@ -40,55 +38,4 @@ func (p participant) deleteAsClient(ctx context.Context, t Ticket, n int) (d del
 		return d.outcome == deleted
 	})
 	return d
-}
-
-// maxFutileAttempts ends the cleanup of a caller that has been refused for over ten minutes. Its key may well be gone, which no
-// response could ever confirm. If it is not, it stays until the next call for its name.
-//
-// An attempt is futile if the deletion as the client has missed the ticket, or was [refusedOnTheWay]. But such a refusal counts only
-// if the session has joined a queue since the last one. While a gateway lets no join through, it has an outage that may end, and
-// no further cleanups can pile up.
-const maxFutileAttempts = 300
-
-// refusedOnTheWay reports whether err is a permanent error of the program or a gateway, and not of etcd.
-func refusedOnTheWay(err error) bool {
-	return err != nil && !retry.Transient(err) && !retry.Answered(err)
-}
-
-// errUnread is why a lock counts as lost if the read of its caller is held up. Unlike a timeout, it can't be taken for the work's own.
-var errUnread = errors.New("concurrency: the lock's key may have been deleted, and its read got no response")
-
-// confirm reports whether the ticket is in all its queues. ctx is that of [lease.Lease.Go]. If the read for p.caller fails, confirm
-// returns its error, unless a read as the client finds the ticket. Each read outwaits any outage that the session can survive.
-func (p participant) confirm(ctx context.Context, t Ticket) (exists bool, err error) {
-	find := func(ctx context.Context) (bool, error) {
-		read, _, err := p.session.read(ctx, p.ownRanges(t.Key), 0)
-		return err == nil && p.inAllQueues(t, read), err
-	}
-
-	if p.caller == nil {
-		return find(ctx)
-	}
-
-	callerCtx, cancel := p.caller.Lend(ctx)
-	defer cancel()
-	callerCtx, cancel = context.WithTimeoutCause(callerCtx, max(p.lease().TTL(), callerTimeout), errUnread)
-	defer cancel()
-	if exists, err = find(callerCtx); err == nil {
-		return exists, nil
-	}
-	if context.Cause(callerCtx) == errUnread {
-		err = errUnread
-	}
-
-	ctx, cancel = context.WithTimeout(ctx, p.lease().TTL())
-	defer cancel()
-	found := p.asClient(ctx, func(ctx context.Context) bool {
-		found, _ := find(ctx)
-		return found
-	})
-	if found {
-		return true, nil
-	}
-	return false, err
 }
