@@ -11,7 +11,7 @@ func (l *Lease) Disclose() {
 	}
 
 	l.mu.Lock()
-	if cancel := l.background.cancelLate; cancel != nil {
+	if cancel := l.remainders.cancel; cancel != nil {
 		cancel()
 	}
 	l.mu.Unlock()
