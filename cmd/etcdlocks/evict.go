@@ -63,7 +63,7 @@ func (l lock) holderWith(token int64) (holder, error) {
 // for its next Lock.
 func (c command) deleteKey(ctx context.Context, name string, h holder) error {
 	conn := retry.NewClient(c.etcd.Client)
-	resp, err := retry.Write(ctx, conn, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+	resp, err := conn.Write(ctx, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		return conn.KV().Txn(ctx).
 			If(clientv3.Compare(clientv3.CreateRevision(h.Key), "=", h.Token)).
 			Then(clientv3.OpDelete(h.Key)).

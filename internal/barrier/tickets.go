@@ -10,7 +10,6 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	v3 "go.etcd.io/etcd/client/v3"
 
-	"example.com/etcd/concurrency/internal/lease"
 	"example.com/etcd/concurrency/internal/lock"
 	"example.com/etcd/concurrency/internal/txn"
 )
@@ -50,7 +49,7 @@ func (d *Double) tickets(stm *txn.Attempt) (tickets []lock.Ticket, last int64) {
 func (d *Double) readTickets(ctx context.Context, opts ...v3.OpOption) (*v3.GetResponse, error) {
 	l := d.session.Pin().Lease()
 	opts = append(opts, v3.WithPrefix(), v3.WithKeysOnly())
-	return lease.Do(ctx, l, func(ctx context.Context) (*v3.GetResponse, error) {
+	return l.Do(ctx, func(ctx context.Context) (*v3.GetResponse, error) {
 		return l.Conn().KV().Get(ctx, d.prefix+"waiters/", opts...)
 	})
 }

@@ -11,7 +11,7 @@ import (
 //
 // [WithoutPastDeadline] works around both, but only in part:
 //
-//   - retry.Call uses it, but retry.Read and retry.Write don't. So once the deadline has passed, writes that must not be
+//   - retry.Call uses it, but Read and Write of retry.Client don't. So once the deadline has passed, writes that must not be
 //     repeated fail, and so do the reads of Leader, LeaderOf and Inspect.
 //   - While the deadline is still ahead, the context looks like any other. [WithTimeout] then starts no timer for a later
 //     timeout, because it expects the context to end first. So a call that began before the deadline, such as NewSession or

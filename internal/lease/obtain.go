@@ -42,7 +42,7 @@ func (l *Lease) grant(ctx context.Context, ttl int64, policy *retry.Policy) (got
 		got, err = retry.Call(ctx, policy, send)
 	} else { // client.Lease is wrapped, and the wrapper decides about retries
 		l.shared.Conn.Connect()
-		got, err = retry.Read(ctx, l.shared.Conn, send)
+		got, err = l.shared.Conn.Read(ctx, send)
 	}
 	l.id = got.id
 	if err == nil && ctx.Err() != nil { // the caller has given up, so nobody will use the lease
@@ -117,7 +117,7 @@ func (l *Lease) revokeUnused() {
 	// Try for a second. The caller's context may have ended, so use the client's context, with the values of Config.Ctx.
 	ctx, cancel := context.WithTimeout(contexts.WithValuesOf(l.Conn().Ctx(), l.parent), time.Second)
 	defer cancel()
-	_, _ = retry.Read(ctx, l.shared.Conn, func(ctx context.Context) (*v3.LeaseRevokeResponse, error) {
+	_, _ = l.shared.Conn.Read(ctx, func(ctx context.Context) (*v3.LeaseRevokeResponse, error) {
 		return l.shared.Conn.Lease().Revoke(ctx, l.id)
 	})
 }

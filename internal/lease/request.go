@@ -14,7 +14,7 @@ import (
 // Do sends a request for the session, and retries it with [retry.Call] while the lease is usable.
 // It returns ctx.Err() or the error of [Lease.Err] if ctx is done, the client is closed or the lease is
 // lost before the response. A response that the lease does not exist ends the session.
-func Do[R any](ctx context.Context, l *Lease, send func(context.Context) (R, error)) (R, error) {
+func (l *Lease) Do[R any](ctx context.Context, send func(context.Context) (R, error)) (R, error) {
 	resp, err := retry.Call(ctx, &l.policy, send)
 	if l.shared.Conn.ConnClosed(err) {
 		l.end(clientClosed)
@@ -49,19 +49,19 @@ func (l *Lease) Verify(ctx context.Context) error {
 	if l.Err() != nil {
 		return ErrSessionExpired
 	}
-	_, _ = Do(ctx, l, l.timeToLive)
+	_, _ = l.Do(ctx, l.timeToLive)
 	return cmp.Or(ctx.Err(), ErrSessionExpired)
 }
 
-// DoDespiteLoss is [Do] for a request that matters even if the session has given its lease up, because the lease
+// DoDespiteLoss is [Lease.Do] for a request that matters even if the session has given its lease up, because the lease
 // may still exist. It retries until ctx is done or the client is closed.
-func DoDespiteLoss[R any](ctx context.Context, l *Lease, send func(context.Context) (R, error)) (R, error) {
-	return DoShared(ctx, l, l.ReportRetry, send)
+func (l *Lease) DoDespiteLoss[R any](ctx context.Context, send func(context.Context) (R, error)) (R, error) {
+	return l.DoShared(ctx, l.ReportRetry, send)
 }
 
-// DoShared is [DoDespiteLoss] for a request that other sessions may share. It reports retries to onRetry.
-func DoShared[R any](
-	ctx context.Context, l *Lease, onRetry func(context.Context, error), send func(context.Context) (R, error),
+// DoShared is [Lease.DoDespiteLoss] for a request that other sessions may share. It reports retries to onRetry.
+func (l *Lease) DoShared[R any](
+	ctx context.Context, onRetry func(context.Context, error), send func(context.Context) (R, error),
 ) (R, error) {
 	ctx, cancel := contexts.Join(ctx, l.Conn().Ctx())
 	defer cancel()

@@ -20,7 +20,7 @@ func TestLikeClient_SendsOnceOnAClosedClient(t *testing.T) {
 	c := NewClient(client)
 	require.NoError(t, client.Close())
 	var sends atomic.Int32
-	_, err := likeClient(t.Context(), c, c.KV(), client.KV, false, func(ctx context.Context, kv v3.KV) (*v3.GetResponse, error) {
+	_, err := c.likeClient(t.Context(), c.KV(), client.KV, false, func(ctx context.Context, kv v3.KV) (*v3.GetResponse, error) {
 		sends.Add(1)
 		return kv.Get(ctx, "key")
 	})

@@ -52,7 +52,7 @@ func TestRead(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				requests := 0
-				_, err := Read(c.wrap(t.Context()), NewClient(&v3.Client{}), func(ctx context.Context) (int, error) {
+				_, err := NewClient(&v3.Client{}).Read(c.wrap(t.Context()), func(ctx context.Context) (int, error) {
 					require.True(t, RequiresLeader(ctx))
 					require.False(t, contexts.IsRepeatable(ctx))
 					requests++
@@ -68,7 +68,7 @@ func TestRead(t *testing.T) {
 func TestRead_WaitsInTheServerIfNoMemberHasALeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		_, err := Read(t.Context(), NewClient(&v3.Client{}), func(ctx context.Context) (int, error) {
+		_, err := NewClient(&v3.Client{}).Read(t.Context(), func(ctx context.Context) (int, error) {
 			if RequiresLeader(ctx) {
 				return 0, rpctypes.ErrNoLeader
 			}
@@ -82,7 +82,7 @@ func TestRead_WaitsInTheServerIfNoMemberHasALeader(t *testing.T) {
 func TestWrite_CallsAWrappedKVOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		requests := 0
-		_, err := Write(t.Context(), NewClient(&v3.Client{KV: struct{ v3.KV }{}}), func(ctx context.Context) (int, error) {
+		_, err := NewClient(&v3.Client{KV: struct{ v3.KV }{}}).Write(t.Context(), func(ctx context.Context) (int, error) {
 			requests++
 			require.False(t, RequiresLeader(ctx))
 			return 0, rpctypes.ErrNoLeader

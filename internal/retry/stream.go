@@ -18,10 +18,10 @@ var errNoNewToken = errors.New("concurrency: a stream has left the client withou
 // OpenStream calls open, unless the servers have just refused the password. The stream lasts until ctx ends, which
 // it has to do eventually. If it ends during a login, OpenStream returns and leaves open running. For keepToken, see
 // [Client.WithLogins].
-func OpenStream[S any](ctx context.Context, c *Client, keepToken bool, open func(context.Context) (S, error)) (stream S, err error) {
+func (c *Client) OpenStream[S any](ctx context.Context, keepToken bool, open func(context.Context) (S, error)) (stream S, err error) {
 	err = c.UnlessRefused(ctx, func() (err error) {
 		if c.CanLogIn() {
-			stream, err = openWithLogin(ctx, c, keepToken, open)
+			stream, err = c.openWithLogin(ctx, keepToken, open)
 		} else {
 			stream, err = open(ctx)
 		}
@@ -31,7 +31,7 @@ func OpenStream[S any](ctx context.Context, c *Client, keepToken bool, open func
 }
 
 // openWithLogin is OpenStream for a client with a password.
-func openWithLogin[S any](ctx context.Context, c *Client, keepToken bool, open func(context.Context) (S, error)) (none S, _ error) {
+func (c *Client) openWithLogin[S any](ctx context.Context, keepToken bool, open func(context.Context) (S, error)) (none S, _ error) {
 	// No member works on a login that waits for a connection, so until then it may be given up.
 	c.AwaitConnection(ctx)
 	if err := ctx.Err(); err != nil {

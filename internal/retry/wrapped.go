@@ -25,7 +25,7 @@ const (
 
 // retriedByClient calls send, which passes through the retries of etcd's client. If there is no prompt response
 // and no member has a leader, it starts over without requiring one, so that the request waits there.
-func retriedByClient[R any](ctx context.Context, c *Client, send func(context.Context) (R, error)) (R, error) {
+func (c *Client) retriedByClient[R any](ctx context.Context, send func(context.Context) (R, error)) (R, error) {
 	leader, ok := ctx.Value(leaderKey{}).(*leaderContext)
 	if !ok {
 		return send(ctx)
@@ -97,7 +97,7 @@ type wrappedKV struct {
 }
 
 func (kv wrappedKV) Get(ctx context.Context, key string, opts ...v3.OpOption) (*v3.GetResponse, error) {
-	return retriedByClient(ctx, kv.client, func(ctx context.Context) (*v3.GetResponse, error) { return kv.KV.Get(ctx, key, opts...) })
+	return kv.client.retriedByClient(ctx, func(ctx context.Context) (*v3.GetResponse, error) { return kv.KV.Get(ctx, key, opts...) })
 }
 
 type wrappedLease struct {
@@ -106,15 +106,15 @@ type wrappedLease struct {
 }
 
 func (l wrappedLease) Grant(ctx context.Context, ttl int64) (*v3.LeaseGrantResponse, error) {
-	return retriedByClient(ctx, l.client, func(ctx context.Context) (*v3.LeaseGrantResponse, error) { return l.Lease.Grant(ctx, ttl) })
+	return l.client.retriedByClient(ctx, func(ctx context.Context) (*v3.LeaseGrantResponse, error) { return l.Lease.Grant(ctx, ttl) })
 }
 
 func (l wrappedLease) Revoke(ctx context.Context, id v3.LeaseID) (*v3.LeaseRevokeResponse, error) {
-	return retriedByClient(ctx, l.client, func(ctx context.Context) (*v3.LeaseRevokeResponse, error) { return l.Lease.Revoke(ctx, id) })
+	return l.client.retriedByClient(ctx, func(ctx context.Context) (*v3.LeaseRevokeResponse, error) { return l.Lease.Revoke(ctx, id) })
 }
 
 func (l wrappedLease) TimeToLive(ctx context.Context, id v3.LeaseID, opts ...v3.LeaseOption) (*v3.LeaseTimeToLiveResponse, error) {
-	return retriedByClient(ctx, l.client, func(ctx context.Context) (*v3.LeaseTimeToLiveResponse, error) {
+	return l.client.retriedByClient(ctx, func(ctx context.Context) (*v3.LeaseTimeToLiveResponse, error) {
 		return l.Lease.TimeToLive(ctx, id, opts...)
 	})
 }
