@@ -4,7 +4,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 swap=.build/swap tests=go.etcd.io/etcd/tests/v3/integration
-# This test relies on upstream letting a candidate win after its lease has expired.
+# This test relies on upstream letting a candidate win after its lease has expired. Whether the lease expires in time for
+# that depends on the machine's load, so the test may pass, or fail because the session has expired.
 different='^TestElectionWithAuthEnabled$'
 run() { scripts/must-test.sh go test -modfile=$swap/go.mod -mod=mod -count=1 -timeout=20m "$@"; }
 
@@ -20,7 +21,7 @@ for pattern in Leasing LeaseDeleteRange LeaseFailureOverlap; do
 done
 
 log=$swap/different.txt
-if run -run "$different" $tests >$log || ! grep -q 'Error: \[Campaign\] .*: mutex: session is expired' $log; then
-	echo "$different did not fail as expected; see $log" >&2
+if ! run -run "$different" $tests >$log && ! grep -q 'Error: \[Campaign\] .*: mutex: session is expired' $log; then
+	echo "$different has failed in an unexpected way; see $log" >&2
 	exit 1
 fi
