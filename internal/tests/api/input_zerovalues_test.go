@@ -61,6 +61,18 @@ func TestNilSession_OtherConstructorsPanic(t *testing.T) {
 	}
 }
 
+func TestNilLeaderStatus_Panics(t *testing.T) {
+	t.Parallel()
+	var status *concurrency.LeaderStatus
+	for _, use := range []func(){
+		func() { status.Leading() },
+		func() { status.Leader() },
+		func() { _ = status.Health() },
+	} {
+		require.PanicsWithValue(t, "concurrency: use of a nil *LeaderStatus", use)
+	}
+}
+
 func TestHeld_ZeroValue(t *testing.T) {
 	t.Parallel()
 	var held concurrency.Held
