@@ -29,7 +29,7 @@ type match struct {
 func (c command) lookUp(ctx context.Context, arg string) (match, error) {
 	queue, err := c.inspect(ctx, arg)
 	literal := match{queue: queue}
-	if err != nil || len(queue.Participants) > 0 || arg == "" {
+	if err != nil || len(queue.Participants) > 0 {
 		return literal, err
 	}
 	reinterpret := c.asKey
