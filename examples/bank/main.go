@@ -20,7 +20,7 @@ import (
 	"example.com/etcd/concurrency/examples/internal/service"
 )
 
-func main() { service.Main(run) }
+func main() { service.Main(run, "locks/accounts/") }
 
 func run(ctx context.Context, env service.Env) error {
 	url := os.Getenv("DATABASE_URL")

@@ -17,7 +17,7 @@ import (
 
 const lastRunKey = "cron/last"
 
-func main() { service.Main(run) }
+func main() { service.Main(run, "leaders/cron/", "cron/") }
 
 func run(ctx context.Context, env service.Env) error {
 	c := cron{time.Minute, env.STMOptions, func(ctx context.Context, leader *concurrency.Election, due time.Time) error {

@@ -24,7 +24,7 @@ var errRateExceeded = errors.New("too many requests")
 
 func main() {
 	backend := flag.String("backend", "localhost:9000", "host and port of the backend")
-	service.Main(func(ctx context.Context, env service.Env) error { return run(ctx, env, *backend) })
+	service.Main(func(ctx context.Context, env service.Env) error { return run(ctx, env, *backend) }, "locks/backend/", "limits/")
 }
 
 func run(ctx context.Context, env service.Env, backend string) error {

@@ -18,7 +18,7 @@ import (
 
 const jobPrefix = "jobs/"
 
-func main() { service.Main(run) }
+func main() { service.Main(run, "locks/jobs/", jobPrefix) }
 
 func run(ctx context.Context, env service.Env) error {
 	locks := concurrency.NewLocks(env.Client, env.Options...)

@@ -27,7 +27,7 @@ import (
 // roster is a read lock that each replica holds for as long as it is alive.
 const roster = "locks/replicas"
 
-func main() { service.Main(run) }
+func main() { service.Main(run, "locks/shards/", roster+"/") }
 
 func run(ctx context.Context, env service.Env) error {
 	locks := concurrency.NewLocks(env.Client, env.QuietOptions...) // LogTrace would log an outage for each shard

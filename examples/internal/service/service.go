@@ -19,14 +19,16 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/adapters/promlocks"
 	"example.com/etcd/concurrency/failover"
 )
 
-const shutdownTimeout = 10 * time.Second
+const (
+	startupTimeout  = 10 * time.Second
+	shutdownTimeout = 10 * time.Second
+)
 
 // Env is what a service needs to run.
 type Env struct {
@@ -40,16 +42,19 @@ type Env struct {
 
 // Main parses the flags and calls run with a context that is canceled by SIGINT or SIGTERM. It exits
 // with status 1 if run fails for any other reason.
-func Main(run func(context.Context, Env) error) {
+//
+// The prefixes are those of the service's locks, elections and data. Main first checks that it may read and
+// write under them, so that a wrong address or role stops a deploy.
+func Main(run func(context.Context, Env) error, prefixes ...string) {
 	endpoints := flag.String("endpoints", "localhost:2379", "comma-separated addresses of all etcd members")
 	listen := flag.String("listen", "localhost:8080", "HTTP address")
 	flag.Parse()
-	if err := start(strings.Split(*endpoints, ","), *listen, run); err != nil {
+	if err := start(strings.Split(*endpoints, ","), *listen, prefixes, run); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func start(endpoints []string, listen string, run func(context.Context, Env) error) error {
+func start(endpoints []string, listen string, prefixes []string, run func(context.Context, Env) error) error {
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints:   endpoints,
 		DialTimeout: 5 * time.Second,
@@ -58,13 +63,18 @@ func start(endpoints []string, listen string, run func(context.Context, Env) err
 		// Replace a connection that has died silently.
 		DialKeepAliveTime:    10 * time.Second,
 		DialKeepAliveTimeout: 5 * time.Second,
-		// The client would log each request that fails in an outage.
-		Logger: zap.NewNop(),
+		// Keep the default Logger. Only it gets the warning about an unsupported version of the client or of gRPC.
 	})
 	if err != nil {
 		return err
 	}
 	defer client.Close()
+	starting, cancel := context.WithTimeout(context.Background(), startupTimeout)
+	defer cancel()
+	if err := concurrency.CheckAccess(starting, client, prefixes...); err != nil {
+		return err
+	}
+
 	listener, err := net.Listen("tcp", listen)
 	if err != nil {
 		return err
