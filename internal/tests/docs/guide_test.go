@@ -58,6 +58,7 @@ func TestGuide(t *testing.T) {
 		}
 		await(t, http.MethodGet, "http://"+listen+"/metrics", `lock_acquired_total{name="locks/orders"}`)
 		await(t, http.MethodGet, "http://"+listen+"/metrics", `election_leading{name="leaders/reporter"} 1`)
+		await(t, http.MethodGet, "http://"+listen+"/live", "")
 		require.Eventually(t, func() bool { return strings.Contains(logs(), "report shipped=") }, time.Minute, 10*time.Millisecond)
 		require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
 		require.NoError(t, exited.Wait(t))
@@ -67,7 +68,7 @@ func TestGuide(t *testing.T) {
 		require.Empty(t, leases.Leases)
 	})
 
-	t.Run("its shutdown waits for the slowest request", func(t *testing.T) {
+	t.Run("its shutdown waits for the slowest request, and fits into the grace period", func(t *testing.T) {
 		seconds := func(before, after string) int {
 			match := regexp.MustCompile(regexp.QuoteMeta(before) + `(\d+)\*time\.Second` + regexp.QuoteMeta(after)).FindStringSubmatch(service)
 			require.NotNil(t, match, before)
@@ -76,7 +77,12 @@ func TestGuide(t *testing.T) {
 			return n
 		}
 		wait, work := seconds("MaxWait(", ")"), seconds("ctx, cancel := context.WithTimeout(ctx, ", ")")
-		require.Greater(t, seconds("within(", ", server.Shutdown)"), wait+work)
+		drain := seconds("within(", ", server.Shutdown)")
+		require.Greater(t, drain, wait+work)
+
+		const resignation, gracePeriod = 5, 40
+		require.Contains(t, readFile(t, "docs/sessions.md"), "so give it "+strconv.Itoa(gracePeriod)+" s")
+		require.Less(t, resignation+drain+seconds("within(", ", locks.Close)"), gracePeriod)
 	})
 
 	t.Run("its test passes, and so do ours", func(t *testing.T) {

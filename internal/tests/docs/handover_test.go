@@ -3,6 +3,7 @@ package docs
 import (
 	"context"
 	"errors"
+	"log"
 	"testing"
 	"time"
 
@@ -16,11 +17,31 @@ import (
 
 func resumeSession(client *clientv3.Client, saved clientv3.LeaseID) (*concurrency.Session, error) {
 	ttl, margin := concurrency.WithTTL(30), concurrency.WithSafetyMargin(5*time.Second)
-	session, err := concurrency.NewSession(client, ttl, margin, concurrency.WithLease(saved)) // 0 at the first start
-	if errors.Is(err, rpctypes.ErrLeaseNotFound) {
-		return concurrency.NewSession(client, ttl, margin) // the restart took too long
+	for {
+		session, err := concurrency.NewSession(client, ttl, margin, concurrency.WithLease(saved)) // 0 at the first start
+		switch {
+		case errors.Is(err, rpctypes.ErrLeaseNotFound):
+			return concurrency.NewSession(client, ttl, margin) // the restart took too long
+		case errors.Is(err, context.DeadlineExceeded) && client.Ctx().Err() == nil:
+			log.Print("still waiting for etcd: ", err)
+		default:
+			return session, err
+		}
 	}
-	return session, err
+}
+
+func TestResumeSession_WaitsOutAnOutage(t *testing.T) {
+	concurrencytest.Run(t, func(t *testing.T, etcd *concurrencytest.Server) {
+		client, network := etcd.Client()
+		saved, err := client.Grant(t.Context(), 300)
+		require.NoError(t, err)
+
+		network.Stall(2 * time.Minute)
+		session, err := resumeSession(client, saved.ID)
+		require.NoError(t, err)
+		require.Equal(t, saved.ID, session.Lease())
+		require.NoError(t, session.Close())
+	})
 }
 
 // A starter is a process that follows the steps of sessions.md. It acquires its name in the background.
