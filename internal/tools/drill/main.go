@@ -54,11 +54,9 @@
 //
 // # Pages
 //
-// With -page, the results also replace what stands between these comments. Without the names of events,
-// that is an overview of the first load. With them, it is a table for each, of the failed calls and the locks
-// lost, left held or taken late under that load.
+// With -page, the results also replace what stands between these comments:
 //
-//	<!-- drill [EVENT...] -->
+//	<!-- drill -->
 //	<!-- end -->
 package main
 

@@ -10,9 +10,9 @@ import (
 	"strings"
 )
 
-var block = regexp.MustCompile(`(?s)(<!-- drill ([^\n]*)-->\n)(.*?)(<!-- end -->)`)
+var block = regexp.MustCompile(`(?s)(<!-- drill -->\n)(.*?)(<!-- end -->)`)
 
-// updatePage regenerates the blocks of a page. It leaves the page alone if one of them can't be filled.
+// updatePage regenerates the blocks of a page. It leaves the page alone if one of them has no end.
 func updatePage(path string, o options, rows []row) error {
 	old, err := os.ReadFile(path)
 	if err != nil {
@@ -20,16 +20,13 @@ func updatePage(path string, o options, rows []row) error {
 	}
 	page := block.ReplaceAllStringFunc(string(old), func(text string) string {
 		m := block.FindStringSubmatch(text)
-		begin, names, former, end := m[1], strings.Fields(m[2]), m[3], m[4]
-		var content strings.Builder
-		switch {
-		case strings.Contains(former, "<!--"):
-			err = errors.Join(err, fmt.Errorf("%s has no end of its own", strings.TrimSpace(begin)))
-		case len(names) == 0:
-			printOverview(&content, o, rows)
-		default:
-			err = errors.Join(err, printSummary(&content, names, o, rows))
+		begin, former, end := m[1], m[2], m[3]
+		if strings.Contains(former, "<!--") {
+			err = errors.New("the block of the drill has no end of its own")
 		}
+
+		var content strings.Builder
+		printOverview(&content, o, rows)
 		return begin + "\n" + content.String() + "\n" + end
 	})
 	if err != nil {
@@ -49,26 +46,4 @@ func printOverview(out io.Writer, o options, rows []row) {
 			r.failedAcquisitions+r.failedWork, formatLatency(r.p99()), r.locksLost, r.leftHeld, r.takenLate)
 	}
 	printFooter(out, rows)
-}
-
-// printSummary writes a table for each of the named events, with the failed calls and the locks that were
-// lost, left held or taken late under the first load.
-func printSummary(out io.Writer, names []string, o options, rows []row) error {
-	for i, name := range names {
-		if i > 0 {
-			fmt.Fprintln(out)
-		}
-
-		ofEvent := slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.event.name != name || r.load != o.loads[0] })
-		if len(ofEvent) == 0 {
-			return fmt.Errorf("no results for the event %q", name)
-		}
-		first := ofEvent[0]
-		fmt.Fprintf(out, "| %s | failed calls of %d | locks lost | locks left held | taken late |\n", first.event.title, len(first.latencies))
-		fmt.Fprintln(out, "|---|--:|--:|--:|--:|")
-		for _, r := range ofEvent {
-			fmt.Fprintf(out, "| %s | %d | %d | %d | %d |\n", r.subject.title, r.failedAcquisitions+r.failedWork, r.locksLost, r.leftHeld, r.takenLate)
-		}
-	}
-	return nil
 }

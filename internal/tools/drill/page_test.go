@@ -34,30 +34,16 @@ func TestUpdatePage(t *testing.T) {
 	}
 
 	const foreign = "<!-- table Call ops/s -->\nkept\n<!-- end -->\n"
-	page, err := update(foreign + "<!-- drill storm -->\nold\n<!-- end -->\n" + foreign)
+	page, err := update(foreign + "<!-- drill -->\nold\n<!-- end -->\n" + foreign)
 	require.NoError(t, err)
-	require.Equal(t, foreign+`<!-- drill storm -->
-
-| A storm | failed calls of 3 | locks lost | locks left held | taken late |
-|---|--:|--:|--:|--:|
-| a hut | 2 | 0 | 1 | 4 |
-| a house | 0 | 0 | 0 | 0 |
-
-<!-- end -->
-`+foreign, page)
-
-	page, err = update("<!-- drill -->\nold\n<!-- end -->\n")
-	require.NoError(t, err)
+	require.Equal(t, 2, strings.Count(page, foreign))
+	require.NotContains(t, page, "\nold\n")
 	require.Contains(t, page, "| locks left held | taken late |\n")
 	require.Regexp(t, `\| A storm \| a hut \| 2 \|.* \| 1 \| 4 \|\n`, page)
 	require.Equal(t, 1, strings.Count(page, "a hut"), "only the first load")
 
-	for broken, want := range map[string]string{
-		"<!-- drill storm flood -->\nold\n<!-- end -->\n": `no results for the event "flood"`,
-		"<!-- drill storm -->\nold\n" + foreign:           "has no end",
-	} {
-		page, err = update(broken)
-		require.ErrorContains(t, err, want)
-		require.Equal(t, broken, page)
-	}
+	const broken = "<!-- drill -->\nold\n" + foreign
+	page, err = update(broken)
+	require.ErrorContains(t, err, "has no end")
+	require.Equal(t, broken, page)
 }
