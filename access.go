@@ -3,8 +3,6 @@ package concurrency
 import (
 	"context"
 	"fmt"
-	"slices"
-	"sync"
 	"time"
 
 	v3 "go.etcd.io/etcd/client/v3"
@@ -41,23 +39,30 @@ func CheckAccess(ctx context.Context, client *v3.Client, prefixes ...string) err
 	}
 
 	// One after the other, each prefix could wait a second for a frozen member.
-	state, results := perclient.Of(client), make([]error, len(prefixes))
-	var checks sync.WaitGroup
-	for i, prefix := range prefixes {
-		checks.Go(func() { results[i] = checkPrefix(ctx, state, prefix) })
+	state := perclient.Of(client)
+	checking, stop := context.WithCancel(ctx)
+	defer stop()
+	results := make(chan error, len(prefixes))
+	for _, prefix := range prefixes {
+		go func() { results <- checkPrefix(checking, state, prefix) }()
 	}
-	checks.Wait()
 
-	i := slices.IndexFunc(results, func(err error) bool { return err != nil })
+	var first error
+	for range prefixes {
+		if err := <-results; err != nil && first == nil {
+			first = err
+			stop()
+		}
+	}
 	switch {
-	case i < 0:
+	case first == nil:
 		return nil
 	case ctx.Err() == context.DeadlineExceeded:
 		return errs.Join(state.Conn.Diagnose(ErrUnavailable), ctx.Err())
 	case ctx.Err() != nil || state.Conn.Closed():
 		return context.Canceled
 	default:
-		return fmt.Errorf("concurrency: checking access to the prefix %q: %w", prefixes[i], results[i])
+		return first
 	}
 }
 
@@ -76,5 +81,8 @@ func checkPrefix(ctx context.Context, state *perclient.State, prefix string) err
 	_, err := retry.Call(ctx, state.Policy(accessFailoverTimeout, nil), func(ctx context.Context) (*v3.TxnResponse, error) {
 		return state.Conn.KV().Txn(ctx).If(never).Then(ops...).Commit()
 	})
-	return err
+	if err != nil {
+		return fmt.Errorf("concurrency: checking access to the prefix %q: %w", prefix, err)
+	}
+	return nil
 }

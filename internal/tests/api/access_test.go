@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/namespace"
+	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
@@ -49,6 +50,18 @@ func TestCheckAccess_GetsPastAFrozenMember(t *testing.T) {
 		}
 		prefixes := slices.Repeat([]string{"locks/"}, 12)
 		require.NoError(t, within(t, 3*time.Second, func() error { return concurrency.CheckAccess(t.Context(), c, prefixes...) }))
+	})
+}
+
+func TestCheckAccess_ReturnsARefusalWithoutWaitingForOtherPrefixes(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, c, _, faults := interceptedRemote(b)
+		faults.Refuse(fault.Txn, 1, codes.PermissionDenied, rpctypes.ErrorDesc(rpctypes.ErrGRPCPermissionDenied))
+		defer faults.HoldAnswers(fault.Txn).Open()
+
+		err := within(t, time.Second, func() error { return concurrency.CheckAccess(t.Context(), c, "a/", "b/") })
+		require.ErrorIs(t, err, rpctypes.ErrPermissionDenied)
 	})
 }
 
