@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// A Fate says what the session is going to do with a ticket that a reader has seen at the head of the queue.
+// A Fate says what the session is going to do with a ticket that a read has found at the head of the queue.
 type Fate int
 
 // The fates of a ticket.
@@ -15,9 +15,9 @@ const (
 	Unknown               // it has the session's key, and either stays or was deleted since it was seen
 )
 
-// FateOf returns the fate of the leader's ticket. e is nil for an observer without a session.
+// FateOf returns the fate of the leader's ticket.
 func (e *Election) FateOf(leader Ticket) Fate {
-	if e == nil || leader.Key != e.participant().key() {
+	if leader.Key != e.participant().key() {
 		return Kept
 	}
 

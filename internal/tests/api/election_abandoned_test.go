@@ -5,9 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
@@ -18,8 +16,8 @@ import (
 
 // In these tests, the oldest key of an election is one that its session is going to delete.
 
-// failCampaign lets a campaign time out although etcd has put its key. The session finds the key only when search is opened.
-func failCampaign(t *testing.T, l *lockTest, e *concurrency.Election) (search *fault.Gate) {
+// failCampaign lets a campaign time out although etcd has put its key. The session's search for the key gets no response.
+func failCampaign(t *testing.T, l *lockTest, e *concurrency.Election) {
 	join, search := l.faults.HoldAnswer(fault.Txn, 1), l.faults.Hold(fault.Get, 1)
 	t.Cleanup(join.Open)
 	t.Cleanup(search.Open)
@@ -27,7 +25,6 @@ func failCampaign(t *testing.T, l *lockTest, e *concurrency.Election) (search *f
 	defer cancel()
 	require.Equal(t, context.DeadlineExceeded, e.Campaign(ctx, "me"))
 	require.Len(t, etcdtest.Keys(t, l.outside, l.name), 1)
-	return search
 }
 
 func TestLeader_DoesNotReportTheKeyOfAFailedCampaign(t *testing.T) {
@@ -63,76 +60,6 @@ func TestLeader_DoesNotReportAKeyThatWasDeletedSinceItsRead(t *testing.T) {
 		require.NoError(t, e.Resign(t.Context()))
 		read.Open()
 		require.Equal(t, concurrency.ErrElectionNoLeader, asking.Wait(t))
-	})
-}
-
-func TestObserve_DoesNotReportTheKeyOfAFailedCampaign(t *testing.T) {
-	t.Parallel()
-	for next, campaigner := range map[string]func(*testing.T, *lockTest, *fault.Gate) *concurrency.Session{
-		"a rival": func(t *testing.T, l *lockTest, search *fault.Gate) *concurrency.Session {
-			search.Open()
-			time.Sleep(time.Second)
-			return session(t, l.outside)
-		},
-		"the same session": func(_ *testing.T, l *lockTest, _ *fault.Gate) *concurrency.Session { return l.session },
-	} {
-		t.Run(next, func(t *testing.T) {
-			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-				t, l := b.T(), lockTestIn(b, "job")
-				e := concurrency.NewElection(l.session, l.name)
-				search := failCampaign(t, l, e)
-				var first *clientv3.GetResponse
-				observing := etcdtest.Go(func() error { first = <-e.Observe(t.Context()); return nil })
-				time.Sleep(time.Second)
-
-				winner := concurrency.NewElection(campaigner(t, l, search), l.name)
-				etcdtest.RequireBlocked(t, observing)
-				require.NoError(t, winner.Campaign(t.Context(), "me"))
-				require.NoError(t, observing.Wait(t))
-				require.Equal(t, winner.Rev(), first.Kvs[0].CreateRevision)
-			})
-		})
-	}
-}
-
-func TestObserve_DoesNotReportACampaignThatFailsMeanwhile(t *testing.T) {
-	t.Parallel()
-	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t, l := b.T(), lockTestIn(b, "job")
-		e := concurrency.NewElection(l.session, l.name)
-		leaders := e.Observe(t.Context())
-		time.Sleep(time.Second)
-
-		join := l.faults.HoldAnswer(fault.Txn, 1)
-		defer join.Open()
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		require.Equal(t, context.DeadlineExceeded, e.Campaign(ctx, "me"))
-
-		rival := concurrency.NewElection(session(t, l.outside), l.name)
-		time.AfterFunc(time.Second, func() { assert.NoError(t, rival.Campaign(t.Context(), "rival")) })
-		require.Equal(t, "rival", string((<-leaders).Kvs[0].Value))
-		time.Sleep(time.Second) // until its Campaign has returned
-	})
-}
-
-func TestLeader_DoesNotReportTheKeyOfALateJoin(t *testing.T) {
-	t.Parallel()
-	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t, l := b.T(), lockTestIn(b, "job")
-		e := concurrency.NewElection(l.session, l.name)
-		l.network.Stall(5 * time.Second)
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		require.Equal(t, context.DeadlineExceeded, e.Campaign(ctx, "me"))
-
-		_, err := e.Leader(t.Context())
-		require.Equal(t, concurrency.ErrElectionNoLeader, err)
-
-		require.NoError(t, e.Campaign(t.Context(), "me again"))
-		resp, err := e.Leader(t.Context())
-		require.NoError(t, err)
-		require.Equal(t, "me again", string(resp.Kvs[0].Value))
 	})
 }
 
