@@ -27,7 +27,7 @@ const accessFailoverTimeout = 3 * time.Second
 //
 //   - an error that wraps [ErrUnavailable] and ctx.Err() at the deadline;
 //   - [context.Canceled] if ctx is canceled or the client is closed;
-//   - an error that names the prefix and wraps the refusal, such as rpctypes.ErrPermissionDenied or
+//   - an error that names the prefix and wraps etcd's error, such as rpctypes.ErrPermissionDenied or
 //     rpctypes.ErrNoSpace.
 func CheckAccess(ctx context.Context, client *v3.Client, prefixes ...string) error {
 	contexts.MustExist(ctx)

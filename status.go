@@ -20,21 +20,21 @@ func WithStatus(status *LeaderStatus) LeaderOption {
 // to guard writes with [Election.IsLeader].
 func (s *LeaderStatus) Leading() bool { return s.engine().Leading() }
 
-// Leader returns the last known leader, which may be this process. If no leader is known, it returns
-// the zero [Leader]. The result may be out of date in an outage.
+// Leader returns the last known leader, which may be this process. If no leader is known, it returns the
+// zero [Leader]. The result may be out of date in an outage.
 //
-// A leader that has crashed remains the leader until its lease expires. So a process that restarts on
-// the same address may find its own address here for up to a TTL, while Leading is false and Health is
-// nil. If you forward requests to the leader, forward each at most once, as the example does.
+// A crashed leader remains the leader until its lease expires. So for up to a TTL, a restarted process
+// may find its own address here while Leading is false and Health is nil. If you forward requests to the
+// leader, forward each at most once, or the process forwards them to itself in a loop.
 func (s *LeaderStatus) Leader() Leader { return Leader(s.engine().Leader()) }
 
-// Health returns nil if this process is the leader or a candidate and has a healthy session; see
-// [Session.Health]. Use it for readiness checks. During a backoff, the process is not a candidate. Health
-// then returns an error, which includes the error that has caused the backoff, if any.
+// Health returns nil if this process is the leader or a candidate, and [Session.Health] is nil for its
+// session. Use it for readiness checks. While RunLeader backs off between campaigns, Health returns an
+// error, which includes the failure that caused the backoff, if any.
 //
-// From the moment at which the work's context is canceled until the work returns, the error wraps
-// [ErrStillWorking]. A liveness check should fail only for that error, and only if it lasts longer than
-// the work needs to stop. RunLeader recovers from an outage by itself.
+// While the work keeps running after its context was canceled, the error wraps [ErrStillWorking]. In a
+// liveness check, measure how long that error lasts, and fail if the work should have stopped by then.
+// Ignore other errors there, because RunLeader recovers from an outage by itself.
 func (s *LeaderStatus) Health() error { return s.engine().Health() }
 
 func (s *LeaderStatus) engine() *candidacy.Status {
