@@ -63,6 +63,26 @@ func TestLeader_DoesNotReportAKeyThatWasDeletedSinceItsRead(t *testing.T) {
 	})
 }
 
+func TestLeader_DoesNotReportTheKeyOfALateJoin(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t, l := b.T(), lockTestIn(b, "job")
+		e := concurrency.NewElection(l.session, l.name)
+		l.network.Stall(5 * time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.Equal(t, context.DeadlineExceeded, e.Campaign(ctx, "me"))
+
+		_, err := e.Leader(t.Context())
+		require.Equal(t, concurrency.ErrElectionNoLeader, err)
+
+		require.NoError(t, e.Campaign(t.Context(), "me again"))
+		resp, err := e.Leader(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, "me again", string(resp.Kvs[0].Value))
+	})
+}
+
 func TestLeader_DoesNotReportTheKeyOfAFailedResign(t *testing.T) {
 	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
