@@ -19,16 +19,16 @@ const accessFailoverTimeout = 3 * time.Second
 // CheckAccess returns nil if etcd has a quorum and free space, and lets the client read and write under
 // each prefix. Call it at startup, with a deadline, so that a wrong address or role stops a deploy.
 //
-// The prefix of a lock or an election is its name and a slash. Without prefixes, CheckAccess checks access
-// to all keys. It changes no key and grants no lease.
+// For a lock or an election named "jobs", pass the prefix "jobs/". Without prefixes, CheckAccess checks
+// access to all keys. It changes no key and grants no lease.
 //
 // A wrong address looks like an outage, so CheckAccess keeps trying until the deadline. On failure, it
 // returns:
 //
 //   - an error that wraps [ErrUnavailable] and ctx.Err() at the deadline;
 //   - [context.Canceled] if ctx is canceled or the client is closed;
-//   - an error that names the prefix and wraps etcd's error, such as rpctypes.ErrPermissionDenied or
-//     rpctypes.ErrNoSpace.
+//   - an error that names the prefix, if etcd rejects the check. It wraps etcd's error, such as
+//     rpctypes.ErrPermissionDenied or rpctypes.ErrNoSpace.
 func CheckAccess(ctx context.Context, client *v3.Client, prefixes ...string) error {
 	contexts.MustExist(ctx)
 	if client == nil {
