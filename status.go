@@ -16,8 +16,8 @@ func WithStatus(status *LeaderStatus) LeaderOption {
 	return leaderOption("WithStatus", func(o *leaderOptions) { o.status = &status.core })
 }
 
-// Leading reports whether the leader's work is running and its context is not canceled. You still need
-// to guard writes with [Election.IsLeader].
+// Leading reports whether this process is running the leader's work, and the work's context is still
+// live. You still need to guard writes with [Election.IsLeader].
 func (s *LeaderStatus) Leading() bool { return s.engine().Leading() }
 
 // Leader returns the last known leader, which may be this process. If no leader is known, it returns the
@@ -25,16 +25,17 @@ func (s *LeaderStatus) Leading() bool { return s.engine().Leading() }
 //
 // A crashed leader remains the leader until its lease expires. So for up to a TTL, a restarted process
 // may find its own address here while Leading is false and Health is nil. If you forward requests to the
-// leader, forward each at most once, or the process forwards them to itself in a loop.
+// leader, never forward one that was already forwarded. Otherwise the restarted process would send it
+// to itself in a loop.
 func (s *LeaderStatus) Leader() Leader { return Leader(s.engine().Leader()) }
 
-// Health returns nil if this process is the leader or a candidate, and [Session.Health] is nil for its
-// session. Use it for readiness checks. While RunLeader backs off between campaigns, Health returns an
-// error, which includes the failure that caused the backoff, if any.
+// Health returns nil if this process is the leader or a candidate, and its session is healthy (see
+// [Session.Health]). Use it for readiness checks. While RunLeader backs off between campaigns, Health
+// returns an error. If a failure caused the backoff, the error includes it.
 //
-// While the work keeps running after its context was canceled, the error wraps [ErrStillWorking]. In a
-// liveness check, measure how long that error lasts, and fail if the work should have stopped by then.
-// Ignore other errors there, because RunLeader recovers from an outage by itself.
+// If the work keeps running after its context was canceled, Health returns an error that wraps
+// [ErrStillWorking]. A liveness check should fail only if that error lasts longer than the work needs to
+// stop. It should ignore other errors, because RunLeader recovers from an outage by itself.
 func (s *LeaderStatus) Health() error { return s.engine().Health() }
 
 func (s *LeaderStatus) engine() *candidacy.Status {
