@@ -31,19 +31,20 @@ func TestPlaces_BusyProcessGetsItsShare(t *testing.T) {
 	for name, c := range map[string]struct {
 		ask         func(ctx context.Context, p *process, i int)
 		least, most float64 // turns of the server for one of a worker
+		workerTurns int64   // the fewest of the 100 that each worker gets
 	}{
-		"MaxWait": {func(ctx context.Context, p *process, _ int) { p.work(ctx, wait) }, 0.9, 1.2},
+		"MaxWait": {func(ctx context.Context, p *process, _ int) { p.work(ctx, wait) }, 0.9, 1.2, 30},
 		"Metadata": {func(ctx context.Context, p *process, i int) {
 			withDeadline(metadata.AppendToOutgoingContext(ctx, "request", strconv.Itoa(i)), p, i)
-		}, 0.9, 1.2},
-		"Readers": {func(ctx context.Context, p *process, _ int) { p.work(ctx, wait, concurrency.Shared()) }, 10, 32},
+		}, 0.9, 1.2, 30},
+		"Readers": {func(ctx context.Context, p *process, _ int) { p.work(ctx, wait, concurrency.Shared()) }, 10, 32, 22},
 		"Mixed": {func(ctx context.Context, p *process, i int) {
 			if i%3 == 0 {
 				p.work(ctx, wait)
 			} else {
 				p.work(ctx, wait, concurrency.Shared())
 			}
-		}, 0.25, clientkind.Pick(2.4, 5)}, // if places are not passed on, more readers share each of the server's turns
+		}, 0.25, clientkind.Pick(2.4, 32), 30}, // if places are not passed on, any turn of the server may serve all its waiting readers
 	} {
 		t.Run(name, func(t *testing.T) {
 			runService(t, func(t *testing.T, s *service) {
@@ -65,9 +66,11 @@ func TestPlaces_BusyProcessGetsItsShare(t *testing.T) {
 					running.Go(func() { c.ask(ctx, server, i) })
 					s.Sleep(20 * time.Millisecond)
 				}
-				share := float64(server.turns.Load()) / float64(workers[0].turns.Load())
+				turns := workers[0].turns.Load()
+				share := float64(server.turns.Load()) / float64(turns)
 				stop()
 				running.Wait()
+				require.GreaterOrEqual(t, turns, c.workerTurns)
 				require.GreaterOrEqual(t, share, c.least)
 				require.LessOrEqual(t, share, c.most)
 			})
