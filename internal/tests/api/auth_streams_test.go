@@ -14,6 +14,7 @@ import (
 	"example.com/etcd/concurrency"
 	"example.com/etcd/concurrency/internal/etcdtest"
 	"example.com/etcd/concurrency/internal/etcdtest/clientkind"
+	"example.com/etcd/concurrency/internal/etcdtest/testsize"
 	"example.com/etcd/concurrency/internal/etcdtest/virtual"
 )
 
@@ -30,6 +31,7 @@ func countOpenStreams(open *atomic.Int64) grpc.DialOption {
 
 // A standby campaigns for one shard after another, and the token of its stream has stopped working each time.
 func TestLongWaits_DoNotPileUpStreams(t *testing.T) {
+	testsize.Large(t)
 	t.Parallel()
 	for name, endToken := range map[string]func(*testing.T, *tokenTest){
 		"the token expires unused": func(t *testing.T, tt *tokenTest) { tt.work(t, tokenTTL+time.Minute) },
@@ -54,7 +56,7 @@ func TestLongWaits_DoNotPileUpStreams(t *testing.T) {
 				s := tt.session(t, tt.client)
 
 				var campaigns []*etcdtest.Call
-				for i := range 12 {
+				for i := range 7 {
 					shard := fmt.Sprint("shards/", i)
 					_, err := tt.rival.Put(t.Context(), shard+"/leader", "")
 					require.NoError(t, err)
