@@ -12,6 +12,7 @@ import (
 	"example.com/etcd/concurrency/internal/contexts"
 	"example.com/etcd/concurrency/internal/hooks"
 	"example.com/etcd/concurrency/internal/lease"
+	"example.com/etcd/concurrency/internal/perclient"
 	"example.com/etcd/concurrency/internal/rawclient"
 	"example.com/etcd/concurrency/internal/retry"
 )
@@ -50,6 +51,10 @@ type lineage struct {
 func OpenSession(ctx context.Context, client *v3.Client, config lease.Config, identity string) (Lineage, error) {
 	first, err := lease.Await(ctx, client, config)
 	if err != nil {
+		// Await doesn't report the end of ctx. But a loop with a short timeout would otherwise fail for ever without saying why.
+		if err == ctx.Err() && config.Ctx.Err() == nil {
+			config.Trace.OpenFailed(perclient.Of(client).Conn.Diagnose(err))
+		}
 		return Lineage{}, err
 	}
 

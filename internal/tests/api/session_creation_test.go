@@ -37,6 +37,30 @@ func TestCreationTimeout_LimitsTheWait(t *testing.T) {
 	})
 }
 
+func TestCreationTimeout_TellsTheTraceWhy(t *testing.T) {
+	t.Parallel()
+	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+		t := b.T()
+		c, lost, _ := leaderless(b, false)
+		lost.Store(true)
+		failures := make(chan error, 10)
+		trace := concurrency.WithTrace(&concurrency.Trace{OpenFailed: func(e concurrency.SessionEvent) { failures <- e.Err }})
+
+		_, err := concurrency.NewSession(c, concurrency.WithCreationTimeout(time.Second), trace)
+		require.Equal(t, context.DeadlineExceeded, err)
+		require.Len(t, failures, 1)
+		failure := <-failures
+		require.ErrorIs(t, failure, context.DeadlineExceeded)
+		require.ErrorContains(t, failure, "no leader")
+
+		parent, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err = concurrency.NewSession(c, concurrency.WithCreationTimeout(time.Minute), concurrency.WithContext(parent), trace)
+		require.Equal(t, context.DeadlineExceeded, err)
+		require.Empty(t, failures, "the program has ended the session")
+	})
+}
+
 func TestCreationTimeout_DoesNotEndTheSession(t *testing.T) {
 	t.Parallel()
 	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
