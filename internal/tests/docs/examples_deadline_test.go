@@ -15,7 +15,7 @@ import (
 
 // callUnfenced is that of ExampleHeld_Deadline.
 func callUnfenced(ctx context.Context, held *concurrency.Held, send func(context.Context, time.Time) error) error {
-	const timeout = 2 * time.Second // the cap; Deadline can be a TTL away, and a failed call waits it out
+	const timeout = 2 * time.Second // keep it short, because a failed call holds the lock that long
 	const skew = time.Second        // the most that the receiver's clock can be behind ours
 
 	notAfter := time.Now().Add(timeout)
