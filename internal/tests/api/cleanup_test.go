@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 
 	"example.com/etcd/concurrency"
@@ -57,21 +58,30 @@ func TestCleanup_LateJoinAfterTTL(t *testing.T) {
 	})
 }
 
-// Each eviction has the key read once more, which must not use up the reads for the late join.
+// Each eviction has the key read once more, which must not use up the reads for the late join. Only calls that may share have
+// the same reads, so the test can't wrap the KV with delayJoin. It puts the key as the join would.
 func TestCleanup_LateJoinAfterEvictions(t *testing.T) {
 	t.Parallel()
 	virtualLockTest(t, func(t *testing.T, l *lockTest) {
-		kv := l.delayJoin(nil)
 		begin := time.Now()
-		giveUp(t, l, kv)
+		defer l.faults.Hold(fault.Txn, 1).Open()
+		short, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.Equal(t, context.DeadlineExceeded, l.mutex.Lock(short))
+
+		var evicted *clientv3.DeleteResponse
 		for range 20 {
 			require.NoError(t, l.mutex.Lock(t.Context()))
-			_, err := l.outside.Delete(t.Context(), l.mutex.Key())
+			var err error
+			evicted, err = l.outside.Delete(t.Context(), l.mutex.Key(), clientv3.WithPrevKV())
 			require.NoError(t, err)
 			require.NoError(t, l.mutex.Unlock(t.Context()))
 			time.Sleep(time.Second)
 		}
-		require.True(t, kv.land(t).Succeeded)
+
+		join := evicted.PrevKvs[0]
+		_, err := l.outside.Put(t.Context(), string(join.Key), string(join.Value), clientv3.WithLease(clientv3.LeaseID(join.Lease)))
+		require.NoError(t, err)
 		time.Sleep(2 * time.Since(begin))
 		require.Empty(t, l.sessionKeys(t))
 	})
