@@ -22,6 +22,8 @@ type throttled struct {
 	*concurrency.Locks
 	refused atomic.Pointer[refusal]
 	lose    atomic.Bool // the response to the next join
+
+	admitsJoins bool // even those of the refused user
 }
 
 type refusal struct {
@@ -46,11 +48,13 @@ func (p *throttled) intercept(
 	txn, isTxn := req.(*pb.TxnRequest)
 	_, isRead := req.(*pb.RangeRequest)
 	md, _ := metadata.FromOutgoingContext(ctx)
-	if r := p.refused.Load(); r != nil && (isTxn || isRead) && append(md.Get("user"), "")[0] == r.user {
+	isJoin := isTxn && keysPut(txn) != nil
+	admitted := isJoin && p.admitsJoins
+	if r := p.refused.Load(); r != nil && (isTxn || isRead) && !admitted && append(md.Get("user"), "")[0] == r.user {
 		return r.err
 	}
 	err := invoke(ctx, method, req, resp, cc, opts...)
-	if isTxn && keysPut(txn) != nil && p.lose.Swap(false) {
+	if isJoin && p.lose.Swap(false) {
 		time.Sleep(time.Second)
 		return rpctypes.ErrGRPCLeaderChanged
 	}
@@ -113,15 +117,15 @@ func TestThrottled_BlocksNoOtherProcess(t *testing.T) {
 func TestThrottled_HoldsUpNoSearchForALateJoin(t *testing.T) {
 	runService(t, func(t *testing.T, s *service) {
 		p := newThrottled(s)
+		p.admitsJoins = true
+		p.throttle()
 		loseJoin := func(user, name string) {
 			ctx, cancel := context.WithTimeout(asUser(t, user), 500*time.Millisecond)
 			defer cancel()
 			p.lose.Store(true)
-			time.AfterFunc(100*time.Millisecond, p.throttle)
 			require.Error(t, p.Do(ctx, name, noWork))
 		}
 		for i := range 8 {
-			p.refused.Store(nil)
 			loseJoin("greedy", fmt.Sprint("greedy-", i))
 		}
 		loseJoin("modest", "lock")
