@@ -31,10 +31,12 @@ func (k *sharedKey) updateTicket(rev int64, update func(*sharedKey)) {
 		return
 	}
 
-	apart.inheritedUpTo, apart.handedOn, apart.version = k.inheritedUpTo, k.handedOn, k.version
+	apart.inheritedUpTo, apart.handedOn = k.inheritedUpTo, k.handedOn
+	apart.version, apart.lastDeleted = k.version, k.lastDeleted
 	update(apart)
 	apart.endStaleHolding()
-	k.version, k.endedUpTo = apart.version, max(k.endedUpTo, apart.endedUpTo)
+	k.version, k.lastDeleted = apart.version, apart.lastDeleted
+	k.endedUpTo = max(k.endedUpTo, apart.endedUpTo)
 	if apart.canForget() {
 		delete(k.apart, rev)
 	}
@@ -63,7 +65,7 @@ func (k *sharedKey) setApart(rev int64, caller *contexts.Caller) {
 	if slices.Contains(k.deleting, rev) {
 		apart.deleting = []int64{rev}
 	}
-	k.deleted(rev)
+	k.forgetTicket(rev)
 
 	if k.apart == nil {
 		k.apart = map[int64]*sharedKey{}
@@ -141,7 +143,7 @@ func (k *sharedKey) joinedAs(caller *contexts.Caller, r joinResponse, at *seat) 
 	if k.apart[r.rev] != nil {
 		next.apart = r.rev
 	}
-	mayDiffer, unseen := k.mayDiffer(caller), r.put && r.rev > k.foundUpTo
+	mayDiffer, unseen := k.mayDiffer(caller), r.put && r.rev > k.foundUpTo && !k.justDeleted(r.rev)
 
 	k.updateTicket(r.rev, func(k *sharedKey) {
 		if mayDiffer {

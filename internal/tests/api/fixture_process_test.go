@@ -23,6 +23,8 @@ type process struct {
 	network *virtual.Network
 	turns   atomic.Int64
 
+	joinDelay atomic.Int64 // of the response to the next join, as a time.Duration
+
 	mu      sync.Mutex
 	txns    []*pb.TxnRequest
 	reads   int
@@ -60,7 +62,12 @@ func (p *process) intercept(
 			return err
 		}
 	}
-	return invoke(ctx, method, req, resp, cc, opts...)
+
+	err := invoke(ctx, method, req, resp, cc, opts...)
+	if isTxn && keysPut(txn) != nil {
+		time.Sleep(time.Duration(p.joinDelay.Swap(0)))
+	}
+	return err
 }
 
 func (p *process) setGateway(gateway func(context.Context, *pb.TxnRequest) error) {

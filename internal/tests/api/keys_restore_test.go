@@ -190,6 +190,24 @@ func TestRestore_DeletionInFlightFreesNoLaterLock(t *testing.T) {
 	})
 }
 
+// The deletion hits the next ticket, and its response overtakes that of the join.
+func TestRestore_DeletionInFlightLetsNobodyHoldWithoutAKey(t *testing.T) {
+	eachKindAcrossRestores(t, func(t *testing.T, s *service, p *process, open func() holder) {
+		restore := backUp(s.Bubble)
+		former := open()
+		require.NoError(t, former.take(t.Context()))
+		arrive := s.releaseAcross(restore, p, former.giveBack)
+
+		p.joinDelay.Store(int64(200 * time.Millisecond))
+		h := open()
+		taking := etcdtest.Go(func() error { return h.take(t.Context()) })
+		s.Sleep(50 * time.Millisecond)
+		arrive()
+		require.NoError(t, taking.Wait(t))
+		require.Len(t, etcdtest.Keys(t, s.outside, "lock/"), 1)
+	})
+}
+
 func TestRestore_DeletionInFlightSparesAnotherMultiMutex(t *testing.T) {
 	t.Parallel()
 	for _, names := range [][]string{{"b", "c"}, {"c", "b"}} {
