@@ -143,7 +143,7 @@ func (k *sharedKey) joinedAs(caller *contexts.Caller, r joinResponse, at *seat) 
 	if k.apart[r.rev] != nil {
 		next.apart = r.rev
 	}
-	mayDiffer, unseen := k.mayDiffer(caller), r.put && r.rev > k.foundUpTo && !k.justDeleted(r.rev)
+	mayDiffer, unseen := k.mayDiffer(caller), r.put && r.rev > k.foundUpTo
 
 	k.updateTicket(r.rev, func(k *sharedKey) {
 		if mayDiffer {
