@@ -42,25 +42,39 @@ func TestSingle_OutdatedJoinSparesTheHoldOfItsHandle(t *testing.T) {
 	})
 }
 
-func TestSingle_ReleasedTicketIsNotResumedBesideItsSuccessor(t *testing.T) {
-	virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
-		t := b.T()
-		former := troubled(b, "former", jitter)
-		saved := concurrency.NewMutex(former, name)
-		require.NoError(t, saved.Lock(t.Context()))
-		key, rev := saved.Key(), saved.Rev()
-		former.Orphan()
+func TestSingle_EndedTicketIsNotResumedBesideItsSuccessor(t *testing.T) {
+	for how, end := range map[string]func(*testing.T, *concurrency.Session, *concurrency.Mutex){
+		"released": func(t *testing.T, _ *concurrency.Session, m *concurrency.Mutex) {
+			require.NoError(t, m.Unlock(t.Context()))
+		},
+		"evicted": func(t *testing.T, s *concurrency.Session, m *concurrency.Mutex) {
+			held := m.Ctx()
+			_, err := s.Client().Delete(t.Context(), m.Key())
+			require.NoError(t, err)
+			<-held.Done()
+		},
+	} {
+		t.Run(how, func(t *testing.T) {
+			virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+				t := b.T()
+				former := troubled(b, "former", jitter)
+				saved := concurrency.NewMutex(former, name)
+				require.NoError(t, saved.Lock(t.Context()))
+				key, rev := saved.Key(), saved.Rev()
+				former.Orphan()
 
-		s, err := concurrency.NewSession(troubled(b, "heir", jitter).Client(), concurrency.WithLease(former.Lease()))
-		require.NoError(t, err)
-		defer s.Orphan()
-		m := concurrency.ResumeMutex(s, name, key, rev)
-		require.NoError(t, m.Unlock(t.Context()))
-		require.NoError(t, m.Lock(t.Context()))
+				s, err := concurrency.NewSession(troubled(b, "heir", jitter).Client(), concurrency.WithLease(former.Lease()))
+				require.NoError(t, err)
+				defer s.Orphan()
+				m := concurrency.ResumeMutex(s, name, key, rev)
+				end(t, s, m)
+				require.NoError(t, m.Lock(t.Context()))
 
-		require.Error(t, concurrency.ResumeMutex(s, name, key, rev).Ctx().Err())
-		require.NoError(t, m.Unlock(t.Context()))
-	})
+				require.Error(t, concurrency.ResumeMutex(s, name, key, rev).Ctx().Err())
+				require.NoError(t, m.Unlock(t.Context()))
+			})
+		})
+	}
 }
 
 func TestSingle_CleanupOutlivesTheTokenOfItsCall(t *testing.T) {
