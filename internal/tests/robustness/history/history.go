@@ -62,7 +62,7 @@ type Life struct {
 
 	Updates []Update `json:"updates,omitempty"` // the oldest first
 
-	Unknown bool `json:"unknown,omitempty"` // its session may not know of it: a proxy or a predecessor has put it
+	Unknown bool `json:"unknown,omitempty"` // its session may not know of it: a proxy, a predecessor or the operator has put it
 	Revived bool `json:"revived,omitempty"` // it began with a restore: the key had been deleted since the backup
 	Undone  bool `json:"undone,omitempty"`  // it ended with a restore: the key was not in the backup
 }

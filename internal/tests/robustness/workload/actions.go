@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -15,7 +16,7 @@ import (
 	"example.com/etcd/concurrency/internal/tests/robustness/history"
 )
 
-// Action is something that an operator does to a running system. It is undone when Do returns, even if ctx has ended.
+// Action is something that an operator does to a running system. Do tries to undo it before it returns, even if ctx has ended.
 type Action struct {
 	Name     string
 	Disturbs bool                                                          // it affects calls that have nothing to do with it
@@ -84,8 +85,8 @@ func (r *Run) evictHolder(_ context.Context, rnd *rand.Rand) string {
 	return ""
 }
 
-// take deletes a key and reports whether it existed. It records a [history.Loss], because the owner notices that later. It
-// repeats the call until a member answers, because no session deletes a key that the operator has put.
+// take deletes a key, and reports whether a member has confirmed that it existed. It records a [history.Loss], because the
+// owner notices that later. It repeats the call until a member answers or the operator's context ends.
 func (r *Run) take(k queuedKey) bool {
 	r.noteEvicted(k)
 	ctx, cancel := operatorContext()
@@ -167,7 +168,8 @@ func (r *Run) deleteQueue(_ context.Context, rnd *rand.Rand) string {
 	return name
 }
 
-// replaceKey deletes a key, puts it again with the same name, and deletes that one after a while.
+// replaceKey deletes a key, puts it again with the same name, and deletes that one after a while. If a fault prevents that,
+// the key may stay until the faults are over; see [Run.unknownKeys].
 func (r *Run) replaceKey(ctx context.Context, rnd *rand.Rand) string {
 	k := r.victim(rnd)
 	if k.Lease == 0 || !strings.HasPrefix(k.key, queues) {
@@ -176,15 +178,20 @@ func (r *Run) replaceKey(ctx context.Context, rnd *rand.Rand) string {
 	if !r.take(k) {
 		return k.key
 	}
+
 	limited, cancel := operatorContext()
 	defer cancel()
 	put, err := r.Operator.Put(limited, k.key, k.Value, clientv3.WithLease(clientv3.LeaseID(k.Lease)))
-	if err != nil { // the lease has ended meanwhile
+	if err != nil { // the lease has ended, or the put may still be applied
+		r.noteUnknown(position{k.Name, k.Lease}, revisions{k.Token + 1, math.MaxInt64})
 		return k.key
 	}
+
 	Pause(ctx, between(rnd, 0, 2*time.Second))
 	k.Token = put.Header.Revision
-	r.take(k)
+	if deleted := r.take(k); !deleted {
+		r.noteUnknown(position{k.Name, k.Lease}, revisions{k.Token, k.Token})
+	}
 	return k.key
 }
 

@@ -84,6 +84,7 @@ type Run struct {
 	evicted    map[int64][]eviction // by lease
 	revoked    map[int64]revocation
 	orphaned   map[int64][]time.Duration // by lease, when its sessions were
+	unknown    map[position][]revisions  // at which a key may have been created without the knowledge of its session
 	denied     map[[2]string]string      // writes by key and value, and the error that says they were not committed
 
 	// By ticket of a LocalMutex, since when sessions may have measured releases.
@@ -96,14 +97,14 @@ func New(host Host, p Plan, since time.Time, libs ...library.Library) (*Run, err
 		Host: host, Plan: p, rec: history.NewRecorderSince(since), tally: history.Tally{},
 		calm: make(chan struct{}), resting: make(chan struct{}),
 		evicted: map[int64][]eviction{}, revoked: map[int64]revocation{}, orphaned: map[int64][]time.Duration{},
-		denied: map[[2]string]string{}, measuring: map[history.Ticket]time.Duration{},
+		unknown: map[position][]revisions{}, denied: map[[2]string]string{}, measuring: map[history.Ticket]time.Duration{},
 	}
 	r.turns = make([]atomic.Int64, len(p.Demands))
 	r.audit = newAuditor(r.rec, host.Delay)
 	if p.Fleet != nil {
 		r.audit.standings = newStandings(r.election(0), r.rec)
 	}
-	r.proxy = &proxy{Run: r, rnd: r.Rand("proxy"), unknown: map[position][]revisions{}}
+	r.proxy = &proxy{Run: r, rnd: r.Rand("proxy")}
 	var err error
 	if r.Operator, err = host.Connect("operator"); err != nil {
 		return nil, err

@@ -15,7 +15,6 @@ func TestUnknownKeys_OfAnOrphan(t *testing.T) {
 	r := &Run{
 		orphaned: map[int64][]time.Duration{lease: {orphaned}},
 		audit:    &auditor{delays: map[int64]time.Duration{late: after - before}},
-		proxy:    &proxy{},
 	}
 	unknown := r.unknownKeys(history.History{{Hold: &history.Hold{Token: held}}})
 
