@@ -28,6 +28,12 @@ var edits = []edit{
 	// etcd's package embed reads the routing table when the process starts, and would allocate for each route of the machine.
 	after("syscall/netlink_linux.go", "func NetlinkRIB(proto, family int) ([]byte, error) {\n", "\treturn nil, EPERM\n"),
 
+	// etcd lists the open files, and would allocate for each one that the process has inherited. If Go raises the limit on
+	// their number, it keeps the old one in memory that would otherwise be reused.
+	after("os/file.go", "func Open(name string) (*File, error) {\n",
+		"\tif name == \"/proc/self/fd\" {\n\t\treturn nil, ErrPermission\n\t}\n"),
+	{"syscall/rlimit.go", "err == nil && lim.Max > 0", "false && err == nil && lim.Max > 0"},
+
 	// Virtual time moves while goroutines wait for a mutex, because its holder may wait for the network, or pause.
 	after("runtime/runtime2.go", "var isIdleInSynctest = [len(waitReasonStrings)]bool{\n",
 		"\twaitReasonSyncMutexLock: true, waitReasonSyncRWMutexLock: true, waitReasonSyncRWMutexRLock: true,\n"),

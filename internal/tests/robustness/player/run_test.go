@@ -4,7 +4,9 @@ package player
 
 import (
 	"context"
+	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"time"
 
@@ -24,6 +26,24 @@ func TestRun_SameForEveryCaller(t *testing.T) {
 		t.Setenv("GOFLAGS", "-race")
 		other, _ := buildStub(t)
 		assert.Equal(t, want, run(t, other, "describe", generous).Output)
+	})
+
+	t.Run("WithAnInheritedFile", func(t *testing.T) {
+		fd, err := syscall.Open(os.DevNull, syscall.O_RDONLY, 0) // os.Open would close it on exec
+		require.NoError(t, err)
+		defer syscall.Close(fd)
+		assert.Equal(t, want, run(t, p, "describe", generous).Output)
+	})
+
+	t.Run("WithAnyLimitOnFiles", func(t *testing.T) {
+		var original syscall.Rlimit
+		require.NoError(t, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &original))
+		defer func() { assert.NoError(t, syscall.Setrlimit(syscall.RLIMIT_NOFILE, &original)) }()
+
+		for _, soft := range []uint64{256, original.Max} {
+			require.NoError(t, syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: soft, Max: original.Max}))
+			assert.Equal(t, want, run(t, p, "describe", generous).Output, "with a limit of %d", soft)
+		}
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"runtime"
 	"testing"
 	"time"
 )
@@ -38,6 +39,15 @@ func describe() {
 	folder, _ := os.Getwd()
 	program, _ := os.Executable()
 	fmt.Println(program, os.Args, os.Environ(), folder, os.TempDir(), rand.Uint64())
+
+	if dir, err := os.Open("/proc/self/fd"); err == nil { // as etcd does
+		fmt.Println(dir.Readdirnames(-1))
+	}
+
+	var stats runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&stats)
+	fmt.Println(stats.Mallocs, stats.HeapObjects)
 
 	byAddress := map[*int]bool{}
 	for i := range 20 {
