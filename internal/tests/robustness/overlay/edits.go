@@ -32,7 +32,7 @@ var edits = []edit{
 	// their number, it keeps the old one in memory that would otherwise be reused.
 	after("os/file.go", "func Open(name string) (*File, error) {\n",
 		"\tif name == \"/proc/self/fd\" {\n\t\treturn nil, ErrPermission\n\t}\n"),
-	{"syscall/rlimit.go", "err == nil && lim.Max > 0", "false && err == nil && lim.Max > 0"},
+	{"syscall/rlimit.go", "origRlimitNofile.Store(&lim)", ""},
 
 	// Virtual time moves while goroutines wait for a mutex, because its holder may wait for the network, or pause.
 	after("runtime/runtime2.go", "var isIdleInSynctest = [len(waitReasonStrings)]bool{\n",

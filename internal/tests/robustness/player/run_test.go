@@ -40,7 +40,7 @@ func TestRun_SameForEveryCaller(t *testing.T) {
 		require.NoError(t, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &original))
 		defer func() { assert.NoError(t, syscall.Setrlimit(syscall.RLIMIT_NOFILE, &original)) }()
 
-		for _, soft := range []uint64{256, original.Max} {
+		for _, soft := range []uint64{original.Max / 2, original.Max} {
 			require.NoError(t, syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: soft, Max: original.Max}))
 			assert.Equal(t, want, run(t, p, "describe", generous).Output, "with a limit of %d", soft)
 		}
