@@ -181,9 +181,10 @@ func (r *Run) replaceKey(ctx context.Context, rnd *rand.Rand) string {
 
 	limited, cancel := operatorContext()
 	defer cancel()
+	before := r.Audited()
 	put, err := r.Operator.Put(limited, k.key, k.Value, clientv3.WithLease(clientv3.LeaseID(k.Lease)))
 	if err != nil { // the lease has ended, or the put may still be applied
-		r.noteUnknown(position{k.Name, k.Lease}, revisions{k.Token + 1, math.MaxInt64})
+		r.noteUnknown(position{k.Name, k.Lease}, revisions{before + 1, math.MaxInt64})
 		return k.key
 	}
 

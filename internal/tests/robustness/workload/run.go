@@ -55,7 +55,7 @@ type Run struct {
 	Host
 	Plan  Plan
 	Nodes []*Node
-	// Operator is a client that no fault affects.
+	// Operator is a client whose connections no fault affects.
 	Operator *clientv3.Client
 
 	rec     *history.Recorder
