@@ -55,7 +55,7 @@ type Run struct {
 	Host
 	Plan  Plan
 	Nodes []*Node
-	// Operator is a client whose connections no fault affects.
+	// Operator is a client at which no fault is aimed, though it meets those of the servers.
 	Operator *clientv3.Client
 
 	rec     *history.Recorder
