@@ -198,6 +198,35 @@ func TestBorrowingObserver_KeepsUpWithTerms(t *testing.T) {
 	})
 }
 
+// In a large election, the observer watches only the leader, so no event tells it how many terms have ended since.
+func TestBorrowingObserver_KeepsUpWithTermsOfALargeElection(t *testing.T) {
+	const terms, standbys = 50, 20
+	for leaders, campaignAgain := range map[string]bool{"leave": false, "campaign again": true} {
+		for kind, observe := range observings {
+			t.Run(kind+"/leaders "+leaders, func(t *testing.T) {
+				virtual.Run(t, virtual.Options{}, func(b *virtual.Bubble) {
+					t, w := b.T(), newBorrower(b)
+					for i := range terms + standbys {
+						w.put(fmt.Sprint(i), fmt.Sprint("serving", i))
+					}
+					values := w.start("red", observe)
+
+					for i := range terms {
+						w.put(fmt.Sprint(i), fmt.Sprint("done", i))
+						w.resign(fmt.Sprint(i))
+						if campaignAgain {
+							w.put(fmt.Sprint(i), "waiting")
+						}
+						time.Sleep(readTime / 5)
+					}
+					time.Sleep(8 * readTime)
+					require.Subset(t, values(), []string{"done0", fmt.Sprint("serving", terms)})
+				})
+			})
+		}
+	}
+}
+
 // A laggingStream holds one message back for lag, and so delays those behind it.
 type laggingStream struct {
 	grpc.ClientStream
