@@ -23,15 +23,15 @@ func TestCaller_LateCancelLeavesNothingInTheProgramsContext(t *testing.T) {
 }
 
 func TestCaller_LateCancelDoesNotReadTheProgramsContext(t *testing.T) {
-	program := &readCounter{Context: t.Context()}
+	program := &programContext{Context: t.Context()}
 	ctx, caller := NewCaller(program, new(Keys))
 	_, cancel := context.WithCancel(ctx)
 
 	caller.End()
-	readsDuringCall := program.reads
+	callsBeforeCancel := program.calls
 	cancel()
 
-	assert.Equal(t, readsDuringCall, program.reads)
+	assert.Equal(t, callsBeforeCancel, program.calls)
 }
 
 type requestKey struct{}
@@ -40,20 +40,4 @@ type requestKey struct{}
 func withRequest(ctx context.Context) (context.Context, weak.Pointer[[64]byte]) {
 	request := new([64]byte) // too large to share a block with other values
 	return context.WithValue(ctx, requestKey{}, request), weak.Make(request)
-}
-
-// A readCounter counts the calls of Done and Value.
-type readCounter struct {
-	context.Context
-	reads int
-}
-
-func (c *readCounter) Done() <-chan struct{} {
-	c.reads++
-	return c.Context.Done()
-}
-
-func (c *readCounter) Value(key any) any {
-	c.reads++
-	return c.Context.Value(key)
 }
